@@ -18,6 +18,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use crate::{
     config::{Entries, Key, can_be_secret, dynamic_broker_key, topic_key},
     controller::{CLIENT_METRICS_KEYS, GROUP_KEYS},
+    log::remote::ledger,
     metadata::{ConfigResource, ResourceType, TopicImage},
 };
 
@@ -35,6 +36,7 @@ fn value<'a>(kind: i8, key: &str, text: &'a str) -> Cow<'a, str> {
         Some(ResourceType::Topic) => topic_key(key).is_none_or(Key::is_sensitive),
         Some(ResourceType::Group) => GROUP_KEYS.iter().all(|it| it.name != key),
         Some(ResourceType::ClientMetrics) => CLIENT_METRICS_KEYS.iter().all(|it| it.name != key),
+        _ if key.starts_with(ledger::PREFIX) => false,
         _ => dynamic_broker_key(key).is_none_or(Key::is_sensitive),
     };
     match text.len() {

@@ -113,7 +113,9 @@ impl<I: Io> Broker<I> {
         });
         broker.register_collectors();
         let tiered = broker.settings.tiered.as_ref();
-        if let Err(why) = tiering::start(&broker.io, &broker.storage, &broker.metadata, tiered) {
+        if let Err(why) =
+            tiering::start(&broker.io, &broker.storage, &broker.metadata, tiered).await
+        {
             broker.abort_start().await;
             return Err(StartError::TieredStorage(why));
         }

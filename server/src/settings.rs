@@ -91,6 +91,7 @@ impl BrokerSettings {
             tiered: config.remote_storage.clone().map(|location| {
                 let mut tiered = TieredSettings::new(location);
                 tiered.cache_bytes = config.remote_cache_bytes;
+                tiered.delete_delay = config.remote_delete_delay().unwrap_or(tiered.delete_delay);
                 tiered
             }),
         }

@@ -425,6 +425,7 @@ impl Server {
             tiered.store = Some(self.world.bucket().client(self.node.id()));
             tiered.chunk_bytes = random.pick(&[300, 1500, tiered.chunk_bytes]);
             tiered.request_timeout = STORE_REQUEST_TIMEOUT;
+            tiered.delete_delay = crate::store::DELETE_DELAY;
         }
         if let Some(format_options) = &self.format_options
             && !self.with(|state| state.is_formatted)

@@ -12,6 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future::BoxFuture};
+use ottla_core::log::remote::names;
 use ottla_io::objects::{MemoryStore, ObjectStore, ObjectWriter, Version};
 use tokio::sync::oneshot;
 
@@ -24,6 +25,9 @@ use crate::{
 
 /// The latency of a healthy store in each direction, in microseconds.
 const LATENCY: std::ops::RangeInclusive<u64> = 200..=15_000;
+
+/// `ottla.remote.delete.delay.ms` of every node, which ends within a run.
+pub(crate) const DELETE_DELAY: Duration = Duration::from_secs(6);
 
 /// A fault of one node's requests.
 #[derive(Clone, Copy, Debug)]
@@ -62,6 +66,8 @@ struct State {
     in_flight: BTreeMap<(u64, u64), InFlight>,
     /// When each name began or ceased to exist.
     history: Vec<(u64, String, bool)>,
+    /// The nodes whose URL names another store.
+    misconfigured: BTreeSet<NodeId>,
 }
 
 /// What happens to one request.
@@ -90,6 +96,7 @@ impl Bucket {
             faults: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             history: Vec::new(),
+            misconfigured: BTreeSet::new(),
         };
         Self {
             clock,
@@ -101,10 +108,42 @@ impl Bucket {
 
     /// The store as `node` reaches it.
     pub(crate) fn client(&self, node: NodeId) -> Arc<dyn ObjectStore> {
+        if self.state().misconfigured.contains(&node) {
+            return Arc::new(MemoryStore::default());
+        }
         Arc::new(Client {
             bucket: self.clone(),
             node,
         })
+    }
+
+    /// Sets whether `node` gets an empty store at its next start.
+    pub(crate) fn misconfigure(&self, node: NodeId, is_wrong: bool) {
+        let nodes = &mut self.state().misconfigured;
+        nodes.remove(&node);
+        nodes.extend(is_wrong.then_some(node));
+    }
+
+    /// Replaces or deletes a manifest, if it still exists.
+    pub(crate) fn restore(&self, name: &str, contents: Option<Bytes>) {
+        let mut objects = self.current().objects();
+        if objects.remove(name).is_some() {
+            self.state()
+                .history
+                .push((self.clock.now(), name.to_owned(), contents.is_some()));
+            objects.extend(contents.map(|it| (name.to_owned(), it)));
+            probes::ground_truth(|it| it.on_manifest_restored(name));
+        }
+    }
+
+    /// How often the `owner` object was written.
+    pub(crate) fn owner_writes(&self) -> usize {
+        self.current();
+        self.state()
+            .history
+            .iter()
+            .filter(|it| it.1.ends_with(names::OWNER))
+            .count()
     }
 
     /// Applies `fault` to the requests that `node` sends during `duration`.
@@ -179,7 +218,9 @@ impl Bucket {
             self.state()
                 .history
                 .push((self.clock.now(), name.clone(), event != "delete"));
-            probes::ground_truth(|it| it.on_object_changed(&self.objects, &name));
+            probes::ground_truth(|it| {
+                it.on_object_changed(&self.objects, &name, (node, self.clock.now()))
+            });
         }
         self.recorder.record(
             node,

@@ -16,7 +16,10 @@ use ottla_wire::{
 };
 
 use super::{Controller, Decision, RequestError, Response, leadership::Target};
-use crate::metadata::{PartitionImage, TopicImage};
+use crate::{
+    log::remote::ledger::Ledger,
+    metadata::{PartitionImage, TopicImage},
+};
 
 impl Controller {
     /// `with_epochs`: whether the request version carries broker epochs.
@@ -25,6 +28,11 @@ impl Controller {
         request: &AlterPartitionRequest,
         with_epochs: bool,
     ) -> Result<Decision, RequestError> {
+        let fields = &request.unknown_tagged_fields;
+        if let Some(records) = Ledger::of(&self.image).decide(fields, self.settings.node_id) {
+            let response = Response::AlterPartition(AlterPartitionResponse::default());
+            return Ok(Decision { records, response });
+        }
         let broker = self.image.broker(request.broker_id);
         if broker.is_none_or(|broker| broker.epoch != request.broker_epoch) {
             return Err(super::brokers::STALE_EPOCH);

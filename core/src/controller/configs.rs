@@ -26,6 +26,7 @@ use super::names::validate_topic_name;
 use super::request::{ApiError, Response, fields};
 use super::{Controller, Decision, RequestError, check_count, resource_configs};
 use crate::config::{self, Entries, Kind, Update, Value, listener_suffix, spelling};
+use crate::log::remote::ledger;
 use crate::metadata::{ConfigResource, ResourceType};
 
 /// An `IncrementalAlterConfigs` operation on one key.
@@ -313,6 +314,19 @@ impl Controller {
             // names.
             if before.get(*key) == value && resource.kind != ResourceType::Broker {
                 continue;
+            }
+            if *key == ledger::TAKE_OVER {
+                records.extend(
+                    value
+                        .map(|it| tiered::take_over(&self.image, it))
+                        .transpose()?,
+                );
+                continue;
+            }
+            if *key == REMOTE_STORAGE && resource.kind == ResourceType::Topic {
+                let topic = &resource.name;
+                records
+                    .extend(self.with_layers(|it| tiered::switch(it, &self.image, topic, after)));
             }
             if *key == MIN_ISR && self.image.elr_enabled() {
                 check_min_isr(resource, value)?;

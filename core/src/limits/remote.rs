@@ -9,7 +9,8 @@ pub const REMOTE_CHUNK_BYTES: usize = 4 << 20;
 /// each of 32.
 pub const REMOTE_CACHE_BYTES: u64 = 128 << 20;
 
-/// A request to the store that takes longer is abandoned. It transfers at most 8 MiB.
+/// A request to the store that takes longer is abandoned. It transfers at most 8 MiB. Transfers
+/// that share the link get a multiple of this.
 pub const REMOTE_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pieces that are loaded ahead of a sequential consumer, and thus its parallel requests.
@@ -40,3 +41,7 @@ pub(crate) const REMOTE_DELETES_PER_ROUND: usize = 256;
 
 /// The longest pause between two searches for unreferenced objects.
 pub(crate) const REMOTE_SWEEP_INTERVAL_MAX: Duration = Duration::from_hours(24);
+
+/// The default of `ottla.remote.delete.delay.ms`. An operator notices missing records in a week.
+#[doc(hidden)]
+pub const REMOTE_DELETE_DELAY: Duration = Duration::from_hours(7 * 24);

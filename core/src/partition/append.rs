@@ -186,6 +186,10 @@ impl Partition {
         {
             return Err(AppendError::WrongLeaderEpoch { expected, current });
         }
+        if self.log.log_end() < self.config.remote.uploaded_end && self.awaits_manifest() {
+            // The store has records at these offsets. The log will continue after them.
+            return Err(AppendError::Storage);
+        }
         // As in Kafka, `min.insync.replicas` is capped at the replica count. Otherwise a topic with
         // one replica could be unwritable.
         let replicas = self.replication.replicas().len().max(1);

@@ -30,6 +30,11 @@ pub struct LossConsent {
 }
 
 impl LossConsent {
+    /// Whether an unclean election explains that a leader lacks remote records of this epoch.
+    pub(crate) fn accepts_loss_of(self, epoch: Option<i32>) -> bool {
+        self.unclean_epoch > epoch || self.allows_unclean_elections && !self.is_only_replica
+    }
+
     /// Whether a replica whose directory is missing may be created again, empty. Until then the
     /// operator can put the directory back.
     #[must_use]
@@ -45,6 +50,10 @@ pub enum LossAlert {
     MissingRecords = 0,
     /// The replica keeps committed records that its leader lacks.
     LeaderLacksRecords = 1,
+    /// The leader changes nothing in tiered storage, and deletes no local record.
+    TieringStopped = 2,
+    /// Some records below the leader's local log are in no object.
+    RemoteGap = 3,
 }
 
 impl Partition {
@@ -69,7 +78,8 @@ impl Partition {
             true => Some(LossAlert::LeaderLacksRecords),
             false => (self.lost.is_some()
                 || self.reports_holes() && self.log.holes().next().is_some())
-            .then_some(LossAlert::MissingRecords),
+            .then_some(LossAlert::MissingRecords)
+            .or_else(|| self.remote_alert()),
         }
     }
 

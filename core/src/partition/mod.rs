@@ -631,11 +631,9 @@ impl Partition {
         let due = now.monotonic.after(config.retention_check_interval);
         self.retention_due = Some(self.retention_due.map_or(due, |known| known.min(due)));
         let awaited_producer_state = self.awaits_producer_state();
-        self.config = config;
+        let previous = core::mem::replace(&mut self.config, config).remote;
         self.maybe_accept_loss(out);
-        self.remote
-            .manifest
-            .take_if(|_| !self.config.remote.is_readable());
+        self.configure_remote(previous);
         self.enforce_min_isr(out);
         if self.check_online().is_ok() {
             self.complete_remote_deletions(out);

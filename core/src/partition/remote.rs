@@ -5,11 +5,11 @@ use alloc::{sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 
-use super::{FetchQuery, Fetched, Isolation, Output, Partition, QueryError, Ticket};
+use super::{FetchQuery, Fetched, Isolation, LossAlert, Output, Partition, QueryError, Ticket};
 use crate::{
     log::{
         LocalRetention,
-        remote::{LocalLog, Manifest, RemoteMode, RemoteRead},
+        remote::{LocalLog, Manifest, RemoteConfig, RemoteMode, RemoteRead},
     },
     marks,
     replication::Role,
@@ -26,10 +26,21 @@ pub enum RemoteInput {
     Restored {
         /// The task, which may be outdated by now.
         task: RemoteTask,
-        /// The offset at which the follower starts. It is not below the task's.
+        /// The offset at which the follower starts. It is below the task's if that leaves a gap.
         offset: i64,
         /// A valid producer snapshot at that offset, if the store has one.
         snapshot: Option<Bytes>,
+    },
+    /// The leader of this epoch has stopped tiering, and may serve these records meanwhile.
+    Stopped(i32, Option<Arc<Manifest>>),
+    /// The store continues the leader's log, which therefore restarts after the remote records.
+    Advance {
+        /// The leader epoch.
+        epoch: i32,
+        /// The log end offset that was compared with the store.
+        from: i64,
+        /// The end of the remote log.
+        to: i64,
     },
 }
 
@@ -53,6 +64,14 @@ pub(super) struct Remote {
     pub(super) manifest: Option<Arc<Manifest>>,
     /// `DeleteRecords` requests that wait for a commit, with their offsets.
     pub(super) deletions: Vec<(i64, Ticket)>,
+    /// The leader epoch in which tiering has stopped. The manifest is then only for reads.
+    stopped_in: Option<i32>,
+    /// Tiered storage was switched since the leader's task last reported.
+    is_switched: bool,
+    /// The last unclean election that this log has been checked for.
+    unclean_epoch: Option<i32>,
+    /// The log has no record whose epoch a leader could check, and has missed that election.
+    is_unverified: bool,
 }
 
 impl Partition {
@@ -74,7 +93,50 @@ impl Partition {
     /// Whether a client waits for the leader's task.
     #[must_use]
     pub fn is_remote_task_urgent(&self) -> bool {
-        self.awaits_manifest() || !self.remote.deletions.is_empty()
+        self.awaits_manifest() && !self.has_stopped_tiering()
+            || self.remote.is_switched
+            || !self.remote.deletions.is_empty()
+    }
+
+    fn has_stopped_tiering(&self) -> bool {
+        let task = self.remote.stopped_in.map(RemoteTask::Lead);
+        task.is_some() && task == self.remote_task()
+    }
+
+    /// The manifest, if deletions may rely on it.
+    fn committed_manifest(&self) -> Option<&Arc<Manifest>> {
+        self.manifest().filter(|_| !self.has_stopped_tiering())
+    }
+
+    /// The lost offsets below the local log.
+    #[doc(hidden)]
+    pub fn remote_gaps(&self) -> impl Iterator<Item = core::ops::Range<i64>> {
+        let local = self.log.log_start();
+        let manifest = self
+            .manifest()
+            .filter(|_| self.earliest_offset() < Some(local));
+        let gaps = manifest.into_iter().flat_map(move |it| it.gaps(local));
+        gaps.take_while(move |it| it.start < local)
+    }
+
+    pub(super) fn remote_alert(&self) -> Option<LossAlert> {
+        match self.has_stopped_tiering() {
+            true => Some(LossAlert::TieringStopped),
+            false => self.remote_gaps().next().map(|_| LossAlert::RemoteGap),
+        }
+    }
+
+    pub(super) fn configure_remote(&mut self, previous: RemoteConfig) {
+        let (config, remote) = (self.config.remote, &mut self.remote);
+        if !config.is_readable() || config.period() != previous.period() {
+            remote.is_switched |= remote.manifest.take().is_some();
+        }
+        let election = self.config.consent.unclean_epoch;
+        remote.is_unverified |= core::mem::replace(&mut remote.unclean_epoch, election) < election;
+        remote.is_unverified &= config.is_out_of_sync
+            && config.is_readable()
+            && self.log.log_start() == self.log.log_end()
+            && self.log.log_start() > 0;
     }
 
     /// Whether this replica leads a tiered partition, and has not committed a manifest yet.
@@ -93,6 +155,8 @@ impl Partition {
         (self.remote_task() == Some(RemoteTask::Lead(epoch))).then(|| LocalLog {
             log: &self.log,
             mode: self.config.remote.mode,
+            period: self.config.remote.period,
+            consent: self.config.consent,
             high_watermark: offsets.high_watermark,
             stable_end: offsets.last_stable.min(self.synced_end),
             delete_before: deletions.map(|it| it.0).max().unwrap_or(0),
@@ -114,7 +178,9 @@ impl Partition {
     pub fn earliest_offset(&self) -> Option<i64> {
         let local = self.log.log_start();
         match self.manifest() {
-            Some(manifest) if manifest.segments().is_empty() => Some(local),
+            Some(manifest) if manifest.segments().is_empty() && !self.has_stopped_tiering() => {
+                Some(local)
+            }
             Some(manifest) => Some(manifest.log_start().min(local)),
             None => (!self.config.remote.is_readable() || local == 0).then_some(local),
         }
@@ -137,17 +203,25 @@ impl Partition {
     /// A follower's log starts after the producers' earlier batches, so it needs their state before
     /// it appends. This depends only on the files, and so also holds after a crash.
     pub(super) fn awaits_producer_state(&self) -> bool {
-        self.config.remote.is_readable() && self.log.lacks_producer_state() && self.lost.is_none()
+        self.config.remote.is_readable()
+            && (self.log.lacks_producer_state() || self.remote.is_unverified)
+            && self.lost.is_none()
     }
 
     /// The retention of the local log, if it differs from the topic's. A follower deletes only what
     /// its leader has deleted.
     pub(super) fn local_retention(&self) -> Option<LocalRetention> {
         let remote = &self.config.remote;
-        (remote.mode == RemoteMode::Copying).then(|| LocalRetention {
+        remote.is_readable().then(|| LocalRetention {
             time: remote.local_retention_ms,
             bytes: remote.local_retention_bytes,
-            uploaded_end: self.manifest().map_or(0, |it| it.end()),
+            uploaded_end: match self.committed_manifest() {
+                // Records that are never uploaded expire after the remote ones, to leave no gap.
+                Some(it) if remote.mode == RemoteMode::ReadOnly && it.segments().is_empty() => {
+                    i64::MAX
+                }
+                manifest => manifest.map_or(0, |it| it.end()),
+            },
         })
     }
 
@@ -174,15 +248,10 @@ impl Partition {
         if manifest
             .segments()
             .get(segment)
-            .is_none_or(|it| it.offsets().start >= local_start)
+            .is_none_or(|it| it.offsets().start > query.offset)
         {
-            // An unclean election has left a gap before the local log.
-            let (offset, last_fetched_epoch) = (local_start, None);
-            return self.fetch(&FetchQuery {
-                offset,
-                last_fetched_epoch,
-                ..*query
-            });
+            let offset = query.offset;
+            return Err(QueryError::Corrupt { offset });
         }
         let remote = RemoteRead {
             manifest: Arc::clone(manifest),
@@ -202,12 +271,29 @@ impl Partition {
     pub(super) fn on_remote_input(&mut self, now: Now, input: RemoteInput, out: &mut Vec<Output>) {
         match input {
             RemoteInput::Committed(manifest) => self.on_manifest(now, manifest, out),
+            RemoteInput::Stopped(epoch, _) | RemoteInput::Advance { epoch, .. }
+                if self.remote_task() != Some(RemoteTask::Lead(epoch)) => {}
+            RemoteInput::Stopped(epoch, readable) => {
+                (self.remote.stopped_in, self.remote.is_switched) = (Some(epoch), false);
+                let readable = readable.filter(|it| it.period == self.config.remote.period());
+                self.remote.manifest = readable.or(self.remote.manifest.take());
+            }
+            RemoteInput::Advance { from, to, .. } => {
+                if self.log.log_end() == from && self.config.remote.is_readable() {
+                    self.truncate_fully_and_start_at(to, out);
+                }
+            }
             RemoteInput::Restored { task, .. } if self.remote_task() != Some(task) => {}
-            RemoteInput::Restored { offset, .. } if offset > self.log.log_start() => {
+            RemoteInput::Restored { offset, .. }
+                if offset > self.log.log_start()
+                    || offset < self.log.log_start() && self.config.remote.is_out_of_sync
+                    || !self.log.lacks_producer_state() =>
+            {
                 self.truncate_fully_and_start_at(offset, out);
             }
             RemoteInput::Restored { snapshot, .. } => {
                 marks::PRODUCER_STATE_RESTORED.reach();
+                self.remote.is_unverified = false;
                 self.log
                     .restore_producers(now.wall, snapshot, &mut self.effects);
                 self.push_effects(out);
@@ -218,7 +304,11 @@ impl Partition {
 
     fn on_manifest(&mut self, now: Now, manifest: Arc<Manifest>, out: &mut Vec<Output>) {
         let is_current = self.remote_task() == Some(RemoteTask::Lead(manifest.leader_epoch()));
-        if !is_current || !self.config.remote.is_readable() {
+        if !is_current || manifest.period != self.config.remote.period() {
+            return;
+        }
+        (self.remote.stopped_in, self.remote.is_switched) = (None, false);
+        if !self.config.remote.is_readable() {
             return;
         }
         let (high_watermark, log_start) = (self.replication.high_watermark(), manifest.log_start());
@@ -243,7 +333,7 @@ impl Partition {
     /// Passes on the `DeleteRecords` requests whose records the store no longer has.
     pub(super) fn complete_remote_deletions(&mut self, out: &mut Vec<Output>) {
         let deleted = match self.config.remote.is_readable() {
-            true => self.manifest().map_or(0, |it| it.log_start()),
+            true => self.committed_manifest().map_or(0, |it| it.log_start()),
             false => i64::MAX,
         };
         let due: Vec<_> = self

@@ -36,6 +36,8 @@ pub fn decode(fields: &[RawTaggedField]) -> BTreeMap<TopicPartition, LossAlert> 
         let alert = match words.next()? {
             "0" => LossAlert::MissingRecords,
             "1" => LossAlert::LeaderLacksRecords,
+            "2" => LossAlert::TieringStopped,
+            "3" => LossAlert::RemoteGap,
             _ => return None,
         };
         let (index, topic) = (words.next()?.parse().ok()?, words.next()?);

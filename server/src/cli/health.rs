@@ -241,6 +241,11 @@ async fn losses(
                 LossAlert::LeaderLacksRecords,
                 "keeps committed records that the leader lacks",
             ),
+            (
+                LossAlert::TieringStopped,
+                "has stopped tiering, and its log says why",
+            ),
+            (LossAlert::RemoteGap, "lacks records in tiered storage"),
         ] {
             let names = alerts.iter().filter(|(_, it)| **it == alert);
             let mut names: Vec<String> = names.map(|(name, _)| name.to_string()).collect();

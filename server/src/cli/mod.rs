@@ -33,6 +33,7 @@ mod recordings;
 mod scram;
 mod size_limit;
 mod storage;
+mod tiered;
 mod tool;
 mod topic;
 mod topic_describe;
@@ -95,6 +96,8 @@ enum Command {
     Txn(txn::TxnArgs),
     /// Formats and inspects log directories.
     Storage(storage::StorageArgs),
+    /// Takes over or copies the object store of tiered storage.
+    Tiered(tiered::TieredArgs),
     /// Replays flight recordings, and checks each output against its recorded hash.
     Replay(recordings::replay::ReplayArgs),
     /// Collects information for a bug report.
@@ -148,6 +151,7 @@ pub(crate) fn run() -> ExitCode {
         Some(Command::Quota(args)) => quota::run(args),
         Some(Command::Txn(args)) => txn::run(args),
         Some(Command::Storage(args)) => storage::run(args),
+        Some(Command::Tiered(args)) => tiered::run(args),
         Some(Command::Replay(args)) => recordings::replay::run(&args),
         Some(Command::Debug(args)) => recordings::bundle::run(args),
         Some(Command::Console(args)) => console::run(args),

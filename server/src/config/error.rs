@@ -32,6 +32,14 @@ pub enum ConfigError {
         /// The rejected value.
         got: String,
     },
+    /// An `ottla.*` time key is not a number of milliseconds.
+    #[error("{key} is {got}, expected a number of milliseconds")]
+    NotMillis {
+        /// The name of the `ottla.*` key.
+        key: &'static str,
+        /// The rejected value.
+        got: String,
+    },
     /// An `ottla.*` size key is not a number of bytes.
     #[error("{key} is {got}, expected a number of bytes")]
     NotBytes {

@@ -14,7 +14,7 @@ use ottla_core::{
 
 use super::ConfigError;
 
-pub(super) const KEYS: [&str; 10] = [
+pub(super) const KEYS: [&str; 11] = [
     "ottla.cluster.id",
     "ottla.console.listeners",
     "ottla.direct.io",
@@ -22,6 +22,7 @@ pub(super) const KEYS: [&str; 10] = [
     "ottla.log.format",
     "ottla.metrics.listeners",
     "ottla.remote.cache.bytes",
+    "ottla.remote.delete.delay.ms",
     "ottla.remote.storage.url",
     "ottla.recorder.bytes",
     "ottla.reserve.bytes",

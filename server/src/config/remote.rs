@@ -1,5 +1,8 @@
 //! The location of tiered storage.
 
+use std::time::Duration;
+
+use ottla_core::limits::REMOTE_DELETE_DELAY;
 use ottla_io::objects::Location;
 
 use super::{BrokerConfig, ConfigError, own_keys};
@@ -8,11 +11,22 @@ const ENABLE: &str = "remote.log.storage.system.enable";
 const URL: &str = "ottla.remote.storage.url";
 const PLUG_IN: &str = "remote.log.storage.manager.class.name";
 
+impl BrokerConfig {
+    pub(crate) fn remote_delete_delay(&self) -> Result<Duration, ConfigError> {
+        let key = "ottla.remote.delete.delay.ms";
+        own_keys::text(&self.entries, key).map_or(Ok(REMOTE_DELETE_DELAY), |got| {
+            let millis = got.parse().map_err(|_| ConfigError::NotMillis { key, got });
+            millis.map(Duration::from_millis)
+        })
+    }
+}
+
 /// `None` if this node uses no object store.
 pub(super) fn location(config: &BrokerConfig) -> Result<Option<Location>, ConfigError> {
     let invalid = |cause: &str| ConfigError::RemoteStorage {
         cause: cause.to_owned(),
     };
+    config.remote_delete_delay()?;
     let url = own_keys::text(&config.entries, URL);
     let location = url
         .map(|it| Location::parse(&it))

@@ -21,7 +21,9 @@ pub(super) fn secret_keys(templates: &Entries) -> BTreeSet<String> {
 pub(super) fn redact(mut error: ConfigError, templates: &Entries) -> ConfigError {
     let (key, quoted) = match &mut error {
         ConfigError::Invalid(invalid) => return redact_invalid(invalid, templates),
-        ConfigError::NotABoolean { key, got } | ConfigError::NotBytes { key, got } => (*key, got),
+        ConfigError::NotABoolean { key, got }
+        | ConfigError::NotBytes { key, got }
+        | ConfigError::NotMillis { key, got } => (*key, got),
         ConfigError::UnknownLogFormat { got } => ("ottla.log.format", got),
         ConfigError::NotSupported { key, value } => (key.as_str(), value),
         ConfigError::InvalidAddress { key, got, .. } => (*key, got),

@@ -80,6 +80,11 @@ impl Changes {
             MetadataRecord::PartitionChange(it) => {
                 PartitionChange::of(image, it).map(|it| Change::Partition(it.into()))
             }
+            MetadataRecord::Config(it)
+                if it.name.starts_with(ottla_core::log::remote::ledger::PREFIX) =>
+            {
+                None
+            }
             MetadataRecord::Config(it) => self.add_config(it),
             MetadataRecord::FeatureLevel(it) => {
                 Some(Change::Feature(it.name.clone(), it.feature_level))

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use ottla_core::partition::LossAlert;
 use ottla_io::Io;
 
 use super::{Exposition, exposition::labels};
@@ -61,5 +62,21 @@ pub(crate) fn write<I: Io>(storage: &Storage<I>, out: &mut Exposition) {
         "ottla_remote_cache_bytes",
         "Memory that holds remote records",
         remote.cache_size(),
+    );
+    write_alerts(storage, out);
+}
+
+fn write_alerts<I: Io>(storage: &Storage<I>, out: &mut Exposition) {
+    let alerts = storage.loss_alerts();
+    let count = |alert| alerts.values().filter(|it| **it == alert).count();
+    out.gauge(
+        "ottla_remote_stopped_partitions",
+        "Partitions whose leader on this broker has stopped tiering",
+        count(LossAlert::TieringStopped),
+    );
+    out.gauge(
+        "ottla_remote_gap_partitions",
+        "Partitions that this broker leads, and whose remote log has a gap",
+        count(LossAlert::RemoteGap),
     );
 }

@@ -44,6 +44,18 @@ impl<I: Io> PartitionHandle<I> {
         isolation: Isolation,
         current_leader_epoch: Option<i32>,
     ) -> Result<ListedOffset, ReadError> {
+        self.list_offset_within(spec, isolation, current_leader_epoch, None)
+            .await
+    }
+
+    /// The same, with a timeout for tiered storage. Its expiry is the I/O error `TimedOut`.
+    pub(crate) async fn list_offset_within(
+        &self,
+        spec: OffsetSpec,
+        isolation: Isolation,
+        current_leader_epoch: Option<i32>,
+        timeout: Option<std::time::Duration>,
+    ) -> Result<ListedOffset, ReadError> {
         if !spec.is_start() {
             self.await_high_watermark().await;
         }
@@ -59,7 +71,7 @@ impl<I: Io> PartitionHandle<I> {
                 if isolation.needs_leader() && !spec.is_start() {
                     machine.check_high_watermark_known()?;
                 }
-                plan_lookup(machine, spec, isolation)
+                plan_lookup(machine, spec, isolation, timeout)
             })?;
             let found = match lookup {
                 Lookup::Found(listed) => return Ok(listed),
@@ -84,7 +96,17 @@ impl<I: Io> PartitionHandle<I> {
         let Some((offset, timestamp)) = found else {
             return Ok(ListedOffset::NONE);
         };
-        let leader_epoch = self.query(|machine| Ok(machine.epoch_for(offset)))?;
+        let leader_epoch = self.query(|machine| {
+            // A lost record may have been the first at that time.
+            let is_later = matches!(spec, OffsetSpec::Timestamp(at) if at < timestamp);
+            match machine
+                .remote_gaps()
+                .find(|it| is_later && it.end == offset)
+            {
+                Some(gap) => Err(QueryError::Corrupt { offset: gap.start }),
+                None => Ok(machine.epoch_for(offset)),
+            }
+        })?;
         Ok(ListedOffset {
             offset,
             timestamp,
@@ -237,6 +259,7 @@ fn plan_lookup(
     machine: &Partition,
     spec: OffsetSpec,
     isolation: Isolation,
+    timeout: Option<std::time::Duration>,
 ) -> Result<Lookup, QueryError> {
     let found = |offset, leader_epoch| {
         Lookup::Found(ListedOffset {
@@ -264,6 +287,7 @@ fn plan_lookup(
             manifest.map(|manifest| RemoteRange {
                 manifest,
                 local_start,
+                timeout,
             })
         })
     };

@@ -66,7 +66,7 @@ pub use self::{
 };
 pub(crate) use self::{
     meters::{LogStatus, StorageLatencies, TopicTraffic},
-    remote::{MarkTopic, Operation, PartitionTasks, Remote},
+    remote::{Cluster, Operation, PartitionTasks, Remote},
     verifications::{VerificationJob, Verifications},
 };
 pub(crate) use directory::{

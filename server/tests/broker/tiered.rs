@@ -15,7 +15,7 @@ use bytes::Bytes;
 use ottla::{Broker, BrokerSettings, RunningBroker, config::BrokerConfig};
 use ottla_client::{
     TopicPartition,
-    admin::{Admin, ConfigAlteration, ConfigResource, NewTopic},
+    admin::{Admin, ConfigAlteration, ConfigResource, NewTopic, ResourceType},
 };
 use ottla_io::{
     Clock, Io, Net,
@@ -199,6 +199,20 @@ impl Node {
             .collect();
         self.admin
             .alter_configs(&ConfigResource::topic("t"), &changes, false)
+            .await
+            .unwrap();
+    }
+
+    async fn take_over(&self, value: &'static str) {
+        self.until(async || self.has_metric("ottla_remote_stopped_partitions 1").await)
+            .await;
+        let all_brokers = ConfigResource {
+            kind: ResourceType::Broker,
+            name: "".into(),
+        };
+        let request = [ConfigAlteration::set("ottla.tiering.take.over", value)];
+        self.admin
+            .alter_configs(&all_brokers, &request, false)
             .await
             .unwrap();
     }
@@ -393,6 +407,67 @@ fn disabling_the_tier_and_enabling_it_again_keeps_all_local_records() {
         node.until(async || node.list(-6).await == Ok(RECORDS + 5))
             .await;
         node.assert_serves(RECORDS - 1..RECORDS + 6).await;
+        node.stop().await;
+    });
+}
+
+#[test]
+fn restored_node_only_reads_the_store_and_continues_after_its_records_once_it_takes_over() {
+    with_folder(async |io, dir| {
+        Node::with_tiered_topic(&io, dir).await.stop().await;
+        let backup = dir.join("backup");
+        for file in files(&dir.join("data"), "") {
+            let copy = backup.join(file.strip_prefix(dir).unwrap());
+            fs::create_dir_all(copy.parent().unwrap()).unwrap();
+            fs::copy(file, copy).unwrap();
+        }
+        let (node, end) = (
+            Node::start(&io, dir, &[ENABLED]).await.unwrap(),
+            RECORDS + 5,
+        );
+        for offset in RECORDS..=end {
+            node.produce(offset).await;
+        }
+        node.until(async || node.list(-4).await == Ok(end)).await;
+        node.stop().await;
+
+        let url = format!(
+            "ottla.remote.storage.url=file://{}/data-remote",
+            dir.display()
+        );
+        let node = Node::start(&io, &backup, &[ENABLED, &url]).await.unwrap();
+        node.until(async || node.list(-2).await.is_ok()).await;
+        node.assert_serves(0..RECORDS).await;
+        node.take_over("true").await;
+        node.until(async || node.list(-1).await == Ok(end) && node.list(-2).await.is_ok())
+            .await;
+        node.produce(end).await;
+        node.assert_serves(0..end + 1).await;
+        assert_eq!(files(dir, ".segment").len(), 12);
+        node.stop().await;
+    });
+}
+
+#[test]
+fn gap_in_a_rebuilt_manifest_is_an_error_and_an_alert() {
+    with_folder(async |io, dir| {
+        Node::with_tiered_topic(&io, dir).await.stop().await;
+        fs::remove_file(&files(dir, "/manifest")[0]).unwrap();
+        fs::remove_file(&files(dir, ".segment")[1]).unwrap();
+        let node = Node::start(&io, dir, &[ENABLED]).await.unwrap();
+        node.take_over("accept-loss").await;
+        node.until(async || node.has_metric("ottla_remote_gap_partitions 1").await)
+            .await;
+        for offset in 0..RECORDS {
+            let expected = (3..6)
+                .contains(&offset)
+                .then_some(ErrorCode::CorruptMessage);
+            assert_eq!(node.fetch(offset).await.err(), expected, "{offset}");
+        }
+        assert_eq!(
+            node.list(timestamp(4)).await,
+            Err(ErrorCode::CorruptMessage)
+        );
         node.stop().await;
     });
 }

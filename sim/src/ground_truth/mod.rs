@@ -51,7 +51,7 @@ use crate::{
 };
 
 /// The name and the guarantee of each invariant.
-pub(crate) const INVARIANTS: [(&str, &str); 14] = [
+pub(crate) const INVARIANTS: [(&str, &str); 15] = [
     (incomplete_replica::NAME, incomplete_replica::PROMISE),
     (
         forgotten_eligible_replica::NAME,
@@ -67,6 +67,7 @@ pub(crate) const INVARIANTS: [(&str, &str); 14] = [
     tiering::WRONG_REMOTE_LOG,
     tiering::MISSING_OBJECT,
     tiering::UNTIERED_DELETION,
+    tiering::UNASKED_DELETION,
     tiering::UNFINISHED_TIERING,
     (
         SEGMENT_GAP,

@@ -12,7 +12,14 @@ use ottla_io::objects::MemoryStore;
 use ottla_wire::Uuid;
 
 use super::GroundTruth;
-use crate::{disk::DiskDevice, event::batches, hash::digest, io::SimIo, scenario::Scenario};
+use crate::{
+    disk::DiskDevice,
+    event::{NodeId, batches},
+    hash::digest,
+    io::SimIo,
+    scenario::Scenario,
+    store::DELETE_DELAY,
+};
 
 pub(super) const WRONG_REMOTE_LOG: (&str, &str) = (
     "wrong_remote_log",
@@ -25,6 +32,10 @@ pub(super) const MISSING_OBJECT: (&str, &str) = (
 pub(super) const UNTIERED_DELETION: (&str, &str) = (
     "untiered_deletion",
     "A replica deletes a local record only after the store has it, or has dropped it.",
+);
+pub(super) const UNASKED_DELETION: (&str, &str) = (
+    "unasked_deletion",
+    "A copy of the cluster changes nothing in the store, and an object with truncated records stays for the delay.",
 );
 pub(super) const UNFINISHED_TIERING: (&str, &str) = (
     "unfinished_tiering",
@@ -50,8 +61,14 @@ struct TieredLog {
     open_transactions: BTreeMap<i64, i64>,
     /// The size that must remain, if only `retention.bytes` deletes records.
     retained_bytes: Option<u64>,
-    /// The manifest in the store.
+    /// The manifest that a leader has last written.
     manifest: Option<Manifest>,
+    /// An operator has replaced it since. The next leader uploads its local records again.
+    is_restored: bool,
+    /// The end of the remote log when that happened.
+    restored_end: i64,
+    /// When each object was truncated from the remote log.
+    truncated: BTreeMap<String, u64>,
 }
 
 impl TieredLog {
@@ -81,6 +98,25 @@ impl TieredLog {
 
     fn remote_end(&self) -> i64 {
         self.manifest.as_ref().map_or(0, Manifest::end)
+    }
+
+    fn replace_manifest(&mut self, next: Manifest, now: u64) {
+        let known = self.manifest.iter().flat_map(Manifest::segments);
+        let removed = known.filter(|it| it.offsets().start >= next.end() && !self.is_restored);
+        self.truncated.extend(removed.map(|it| (it.name(), now)));
+        (self.manifest, self.is_restored) = (Some(next), false);
+    }
+
+    fn check_deletion(&self, file: &str, now: u64) -> Result<(), Violation> {
+        // A node's clock may run fast.
+        let least = DELETE_DELAY.as_nanos() as u64 / 2;
+        match self.truncated.get(file).is_some_and(|at| now < at + least) {
+            true => Err((
+                UNASKED_DELETION.0,
+                format!("{}: the truncated {file} was deleted early", self.dir),
+            )),
+            false => Ok(()),
+        }
     }
 
     /// Checks the batches of a segment that a manifest names for the first time.
@@ -116,7 +152,7 @@ impl TieredLog {
             self.manifest.as_ref().map_or(0, Manifest::log_start),
             self.remote_end(),
         );
-        if next.log_start() < start || next.end() < end {
+        if !self.is_restored && (next.log_start() < start || next.end() < end) {
             return Err(format!(
                 "the remote offsets {start}..{end} became {}..{}",
                 next.log_start(),
@@ -193,7 +229,7 @@ impl Tiers {
         &mut self,
         store: &MemoryStore,
         name: &str,
-        expects_durability: bool,
+        (expects_durability, now): (bool, u64),
     ) -> Result<(), Violation> {
         let Some((key, directory, file)) = parse(name) else {
             return Ok(());
@@ -216,6 +252,7 @@ impl Tiers {
             }
             (true, None) if log.manifest.is_some() => return Err(missing(file)),
             (false, None) if known.iter().any(|it| it.name() == file) => return Err(missing(file)),
+            (false, None) => return log.check_deletion(file, now),
             _ => return Ok(()),
         };
         let epoch = log.manifest.as_ref().map_or(-1, Manifest::leader_epoch);
@@ -235,7 +272,7 @@ impl Tiers {
         if expects_durability {
             log.check_history(&next).map_err(wrong)?;
         }
-        log.manifest = Some(next);
+        log.replace_manifest(next, now);
         Ok(())
     }
 
@@ -265,12 +302,29 @@ fn parse(name: &str) -> Option<(PartitionKey, &str, &str)> {
 
 impl GroundTruth {
     /// The store has written or deleted an object.
-    pub(crate) fn on_object_changed(&mut self, store: &MemoryStore, name: &str) {
+    pub(crate) fn on_object_changed(
+        &mut self,
+        store: &MemoryStore,
+        name: &str,
+        (writer, now): (NodeId, u64),
+    ) {
+        let is_copy = self.cluster.servers.len() == 1 && self.cluster.id_of(writer).is_none();
+        if is_copy && !name.contains("/probes/") {
+            let detail = format!("a copy of the cluster has changed {name}");
+            self.cluster.report(UNASKED_DELETION.0, -1, detail);
+        }
         if let Err((invariant, detail)) =
             self.tiers
-                .on_object_changed(store, name, self.expects_durability)
+                .on_object_changed(store, name, (self.expects_durability, now))
         {
             self.cluster.report(invariant, -1, detail);
+        }
+    }
+
+    /// An operator has replaced or deleted a manifest.
+    pub(crate) fn on_manifest_restored(&mut self, name: &str) {
+        if let Some(log) = parse(name).and_then(|it| self.tiers.logs.get_mut(&it.0)) {
+            (log.is_restored, log.restored_end) = (true, log.restored_end.max(log.remote_end()));
         }
     }
 
@@ -296,7 +350,7 @@ impl GroundTruth {
                 log.extend(node.disk(), offsets.high_watermark);
             }
             let (dir, start, end) = (&log.dir, offsets.log_start, log.remote_end());
-            if start > end {
+            if start > end.max(log.restored_end) {
                 let detail = format!(
                     "{dir} starts at offset {start} on broker {id}, but the remote log ends at {end}"
                 );

@@ -143,6 +143,12 @@ pub enum FaultKind {
     AbsentVolume,
     /// A copy of the node runs at another address.
     CloneNode,
+    /// The node restarts with the URL of an empty object store, and then with the right one.
+    WrongStore,
+    /// A manifest in the object store is deleted, or restored from the start of the fault.
+    RestoreManifest,
+    /// A copy of a single node, from the start of the fault, runs with the same object store.
+    CloneCluster,
 }
 
 /// Generates random faults from the seed: the `[chaos]` table.
@@ -337,6 +343,7 @@ impl FaultKind {
             || self.is_disk_fault()
             || Self::MISTAKES.contains(&self)
             || Self::OF_STORE.contains(&self)
+            || Self::STORE_MISTAKES.contains(&self)
     }
 
     /// An operator's mistakes with one node.
@@ -346,6 +353,10 @@ impl FaultKind {
         Self::AbsentVolume,
         Self::CloneNode,
     ];
+
+    /// An operator's mistakes with the object store.
+    pub(super) const STORE_MISTAKES: [Self; 3] =
+        [Self::WrongStore, Self::RestoreManifest, Self::CloneCluster];
 
     /// The faults of the object store.
     pub(super) const OF_STORE: [Self; 4] = [
@@ -404,6 +415,9 @@ impl FaultKind {
             Self::RestoreVolume => "restore-volume",
             Self::AbsentVolume => "absent-volume",
             Self::CloneNode => "clone-node",
+            Self::WrongStore => "wrong-store",
+            Self::RestoreManifest => "restore-manifest",
+            Self::CloneCluster => "clone-cluster",
         }
     }
 }

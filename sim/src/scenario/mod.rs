@@ -294,6 +294,9 @@ impl Scenario {
             let wrong = "other nodes must hold the records; expected a cluster that syncs every write, without unclean elections or damage";
             return Err(reject(wrong.to_owned()));
         }
+        if fault.fault == FaultKind::CloneCluster && self.is_cluster() {
+            return Err(reject("expected a single node".to_owned()));
+        }
         let mut cluster = self.cluster.clone();
         cluster.config.extend(fault.with.config.clone());
         crate::server::check_settings(&cluster.config).map_err(reject)

@@ -89,6 +89,26 @@ impl Scenario {
         }
         if self.chaos.is_none() && self.expect.outage_max.is_none() {
             self.aim_at_tiering(random);
+            self.add_store_mistakes(end, random);
+        }
+    }
+
+    fn add_store_mistakes(&mut self, end: u64, random: &mut SimRandom) {
+        let mut brokers = self.cluster.members();
+        brokers.retain(|it| it.is_broker);
+        for _ in 0..random.within(0..=3) {
+            let fault = match random.pick(&FaultKind::STORE_MISTAKES) {
+                FaultKind::CloneCluster if self.is_cluster() => FaultKind::RestoreManifest,
+                kind => kind,
+            };
+            self.faults.push(Fault {
+                at: Span(Duration::from_millis(random.within(0..=end * 3 / 4))),
+                fault,
+                node: brokers[random.index(brokers.len())].name.clone(),
+                lasts: Span(Duration::from_millis(random.within(500..=5_000))),
+                with: Parameters::default(),
+                when: None,
+            });
         }
     }
 

@@ -2,11 +2,16 @@
 
 use alloc::{format, string::String};
 
-use super::REMOTE_STORAGE;
+use ottla_wire::metadata::MetadataRecord;
+
+use super::{ApiError, REMOTE_STORAGE, invalid};
 use crate::{
     config::{Entries, Layers, Value},
     controller::is_internal,
-    log::remote::KAFKA_METADATA_TOPIC,
+    log::remote::{
+        KAFKA_METADATA_TOPIC,
+        ledger::{ACCEPT_LOSS, Ledger, TAKE_OVER},
+    },
     metadata::MetadataImage,
 };
 
@@ -60,6 +65,29 @@ pub(super) fn check(
         }
     };
     Err(problem.into())
+}
+
+/// The ledger's record, if the new overrides enable or disable tiered storage.
+pub(super) fn switch(
+    layers: &Layers<'_>,
+    image: &MetadataImage,
+    topic: &str,
+    after: &Entries,
+) -> Option<MetadataRecord> {
+    let is_enabled = |it| layers.topic_value(REMOTE_STORAGE, it) == Some(Value::Boolean(true));
+    let is_switched = is_enabled(image.topic_configs(topic)) != is_enabled(after);
+    let id = image.topic_id(topic).filter(|_| is_switched)?;
+    Ledger::of(image).on_switched(id, is_enabled(after))
+}
+
+/// The ledger's record for this value of [`TAKE_OVER`].
+pub(super) fn take_over(image: &MetadataImage, value: &str) -> Result<MetadataRecord, ApiError> {
+    match value {
+        "true" | ACCEPT_LOSS => Ok(Ledger::of(image).request_take_over(value == ACCEPT_LOSS)),
+        _ => Err(invalid(format!(
+            "{TAKE_OVER} must be true or {ACCEPT_LOSS}."
+        ))),
+    }
 }
 
 /// A local limit is -2 to follow the total limit. Any other negative limit is unlimited.

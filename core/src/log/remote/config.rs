@@ -16,7 +16,7 @@ pub enum RemoteMode {
     Copying,
     /// The same with `remote.log.copy.disable`: remote segments are read until they expire.
     ReadOnly,
-    /// `remote.log.delete.on.disable` alone: the leader deletes the remote segments.
+    /// Tiered storage was disabled: the leader deletes the remote segments.
     Deleting,
 }
 
@@ -30,6 +30,12 @@ pub struct RemoteConfig {
     pub local_retention_ms: Option<Duration>,
     /// `local.retention.bytes`. `None` means unlimited.
     pub local_retention_bytes: Option<u64>,
+    /// How often tiered storage was disabled. `None` if it was never switched.
+    pub(crate) period: Option<i64>,
+    /// The partition's uploaded end in the ledger, when its leader or ISR last changed.
+    pub(crate) uploaded_end: i64,
+    /// Whether this replica is in neither the ISR nor the ELR.
+    pub(crate) is_out_of_sync: bool,
 }
 
 /// The value of a local retention key that means "as the total retention".
@@ -60,7 +66,12 @@ impl RemoteConfig {
             local_retention_ms: limit("local.retention.ms", "retention.ms")
                 .map(Duration::from_millis),
             local_retention_bytes: limit("local.retention.bytes", "retention.bytes"),
+            ..Self::default()
         }
+    }
+
+    pub(crate) fn period(&self) -> i64 {
+        self.period.unwrap_or(0)
     }
 
     /// Whether the log may have records below its local log start offset.

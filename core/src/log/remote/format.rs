@@ -71,3 +71,28 @@ impl Numbers {
         Ok(self.0.finish()?)
     }
 }
+
+/// The text form of the ledger's values: a version, then numbers, separated by spaces.
+pub(super) mod words {
+    use alloc::{format, string::String, vec::Vec};
+
+    use super::VERSION;
+
+    /// No value has more numbers.
+    const NUMBERS_MAX: usize = 128;
+
+    pub(in crate::log::remote) fn join(numbers: &[i64]) -> String {
+        let words: Vec<_> = [VERSION]
+            .iter()
+            .chain(numbers)
+            .map(|it| format!("{it}"))
+            .collect();
+        words.join(" ")
+    }
+
+    pub(in crate::log::remote) fn split(text: &str) -> Option<Vec<i64>> {
+        let mut numbers = text.split_ascii_whitespace().map(|it| it.parse().ok());
+        numbers.next()?.filter(|version| *version == VERSION)?;
+        numbers.take(NUMBERS_MAX).collect()
+    }
+}

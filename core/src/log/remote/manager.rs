@@ -1,15 +1,19 @@
 //! The leader's state machine for one partition: uploads, commits, retention and cleanup.
 
-use alloc::{string::String, sync::Arc, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 
-use super::{Manifest, RemoteMode, RemoteSegment, SegmentId, Upload, names};
+use super::{
+    Entry, Found, Inspected, Inspection, Manifest, RemoteMode, RemoteSegment, SegmentId, Stop,
+    Upload,
+    claim::Access,
+    session::{Start, Verdict},
+    sweep::Sweep,
+};
 use crate::{
-    limits::{
-        REMOTE_DELETES_PER_ROUND, REMOTE_SWEEP_INTERVAL_MAX, REMOTE_UPLOAD_BYTES_PER_ROUND,
-        REMOTE_UPLOADS_PER_ROUND,
-    },
+    limits::{REMOTE_DELETES_PER_ROUND, REMOTE_UPLOAD_BYTES_PER_ROUND, REMOTE_UPLOADS_PER_ROUND},
     log::{Log, Segment, epochs::EpochEntry},
     marks,
+    partition::LossConsent,
     random::SplitMix,
     time::{Duration, Instant, Now},
 };
@@ -19,6 +23,8 @@ use crate::{
 pub struct LocalLog<'a> {
     pub(crate) log: &'a Log,
     pub(crate) mode: RemoteMode,
+    pub(crate) period: Option<i64>,
+    pub(crate) consent: LossConsent,
     pub(crate) high_watermark: i64,
     /// Everything below this offset is synced, committed and in no open transaction.
     pub(crate) stable_end: i64,
@@ -42,13 +48,24 @@ pub enum Action {
     List,
     /// Ask again later. There is no result.
     Wait,
+    /// Replace the partition's entry in the ledger.
+    Record(Entry),
+    /// Read this object.
+    Inspect(Box<Inspection>),
+    /// Report this, serve those records, and ask again later. There is no result.
+    Stop(Stop, Option<Arc<Manifest>>),
+    /// Have the controller raise the leader epoch to this one. There is no result.
+    RaiseEpoch(i32),
+    /// Restart the local log at the second offset, if it still ends at the first. There is no
+    /// result.
+    Advance(i64, i64),
 }
 
 /// The result of an [`Action`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Input {
-    /// The manifest, or `None` if the store has none.
+    /// The manifest, or `None` if the store has none, from a driver that keeps no ledger.
     Loaded(Option<Manifest>),
     /// The commit has succeeded.
     Committed,
@@ -60,18 +77,26 @@ pub enum Input {
     Listed(Vec<String>),
     /// The action has failed, but may have taken effect, or may still do so.
     Failed,
+    /// The result of [`Action::Load`].
+    Found(Box<Found>),
+    /// The ledger has the entry.
+    Recorded,
+    /// The object's contents, or `None` if it is missing or incomplete.
+    Inspected(Option<Inspected>),
 }
 
 #[derive(Debug)]
 enum State {
     Unloaded,
-    Loaded(Option<Manifest>),
-    /// This leader has committed this manifest.
+    Loaded(Box<Found>),
+    Starting(Box<Start>),
+    /// The new session is being recorded.
+    Announcing(Manifest),
+    Announced(Manifest),
+    Committing(Arc<Manifest>),
+    /// The store has this manifest, but the ledger may lack its range.
+    Committed(Arc<Manifest>),
     Owner(Arc<Manifest>),
-    /// The objects become garbage if the commit succeeds.
-    Committing(Arc<Manifest>, Vec<String>),
-    /// A later leader has written the manifest.
-    Fenced,
 }
 
 /// The remote log of one partition, in one leader epoch.
@@ -81,11 +106,13 @@ enum State {
 ///
 /// | state | event | next state |
 /// | --- | --- | --- |
-/// | Unloaded | `Loaded` | Loaded; Fenced if the manifest has a later leader epoch |
-/// | Loaded | next action | Committing a new session, without the records that the leader lacks |
+/// | Unloaded | `Found` | Starting, which may list and inspect objects (`session.rs`) |
+/// | Starting | tiering must stop | Unloaded |
+/// | Starting | a session can start | Announcing it in the ledger, then Committing |
 /// | Owner | there are uploaded or expired segments | Committing |
-/// | Committing | `Committed` | Owner |
-/// | Committing | `Failed` | Unloaded. The next session's commit voids a delayed one. |
+/// | Committing | `Committed` | Committed, then Owner once the ledger has the range |
+/// | Owner | tiered storage was disabled | Unloaded |
+/// | any but Owner | `Failed` | Unloaded. The next session's commit voids a delayed one. |
 #[derive(Debug)]
 pub struct RemoteLogManager {
     leader_epoch: i32,
@@ -96,11 +123,16 @@ pub struct RemoteLogManager {
     /// The epochs of each upload in flight. Empty if their results are void.
     uploading: Vec<Vec<EpochEntry>>,
     uploaded: Vec<(RemoteSegment, Vec<EpochEntry>)>,
+    /// The objects to delete as the owner.
     garbage: Vec<String>,
-    /// The first pause between listings. It doubles, because a listing may lack recent objects.
-    sweep_interval_min: Duration,
-    /// When the next listing is due, and the pause after it.
-    sweep: (Instant, Duration),
+    sweep: Sweep,
+    /// The entry that this leader has last sent to the ledger.
+    entry: Entry,
+    has_ledger: bool,
+    /// The log end offset, if it was below the remote one when the session started.
+    lagging_end: Option<i64>,
+    /// Objects are read once, however often the start of a session is repeated.
+    inspected: BTreeMap<SegmentId, Inspected>,
 }
 
 impl RemoteLogManager {
@@ -116,9 +148,20 @@ impl RemoteLogManager {
             uploading: Vec::new(),
             uploaded: Vec::new(),
             garbage: Vec::new(),
-            sweep_interval_min,
-            sweep: (Instant::default(), sweep_interval_min),
+            sweep: Sweep::new(sweep_interval_min),
+            entry: Entry::default(),
+            has_ledger: false,
+            lagging_end: None,
+            inspected: BTreeMap::new(),
         }
+    }
+
+    /// Sets `ottla.remote.delete.delay.ms`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_delete_delay(mut self, delay: Duration) -> Self {
+        self.sweep.delay = delay;
+        self
     }
 
     /// The manifest that this leader has committed, unless a commit is in doubt.
@@ -130,40 +173,87 @@ impl RemoteLogManager {
         }
     }
 
+    /// The records that the leader may serve although its session is not recorded yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn announced(&self, local: &LocalLog<'_>) -> Option<Arc<Manifest>> {
+        let State::Announcing(next) = &self.state else {
+            return None;
+        };
+        (self.lagging_end.is_none() && local.delete_before == 0).then(|| Arc::new(next.clone()))
+    }
+
     /// Decides what to do next.
     pub fn next_action(&mut self, now: Now, local: &LocalLog<'_>) -> Action {
-        let manifest = match &mut self.state {
-            State::Unloaded => return Action::Load,
-            State::Loaded(None) if local.mode == RemoteMode::Deleting => return Action::Wait,
-            State::Loaded(loaded) => {
-                let loaded = loaded.take();
-                return self.start_session(loaded, local.log);
+        loop {
+            match self.advance(now, local) {
+                Some(Action::Record(_)) if !self.has_ledger => {
+                    self.step(now.monotonic, Input::Recorded)
+                }
+                Some(Action::Stop(..)) if !self.has_ledger => return Action::Wait,
+                Some(action) => return action,
+                None => {}
             }
-            State::Owner(manifest) => Arc::clone(manifest),
-            State::Committing(..) | State::Fenced => return Action::Wait,
+        }
+    }
+
+    /// Returns `None` if only the state has changed.
+    fn advance(&mut self, now: Now, local: &LocalLog<'_>) -> Option<Action> {
+        let is_deleting = local.mode == RemoteMode::Deleting;
+        let (state, action) = match core::mem::replace(&mut self.state, State::Unloaded) {
+            State::Unloaded => return Some(Action::Load),
+            State::Loaded(it) if is_deleting && it.manifest.is_none() && it.entry.version == 0 => {
+                (State::Loaded(it), Some(Action::Wait))
+            }
+            State::Loaded(found) => {
+                let start = Start::new(*found, local, self.leader_epoch, self.random.next_u64());
+                (State::Starting(Box::new(start)), None)
+            }
+            State::Starting(start) => return Some(self.start_session(start, local)),
+            State::Announced(next) => return Some(self.commit(next, &[])),
+            State::Committed(it)
+                if (it.log_start, it.end()) != (self.entry.log_start, self.entry.end) =>
+            {
+                self.entry.version += 1;
+                (self.entry.log_start, self.entry.end) = (it.log_start, it.end());
+                (
+                    State::Committed(it),
+                    Some(Action::Record(self.entry.clone())),
+                )
+            }
+            State::Committed(it) => {
+                return self.lagging_end.map(|end| Action::Advance(end, it.end()));
+            }
+            State::Owner(it)
+                if it.period != local.period.unwrap_or(0)
+                    || is_deleting && !it.segments.is_empty() =>
+            {
+                self.sweep.restart();
+                return None;
+            }
+            State::Owner(it) => {
+                self.state = State::Owner(Arc::clone(&it));
+                return Some(self.maintain(now, &it, local));
+            }
+            state @ (State::Announcing(_) | State::Committing(_)) => (state, Some(Action::Wait)),
         };
+        self.state = state;
+        action
+    }
+
+    fn maintain(&mut self, now: Now, manifest: &Manifest, local: &LocalLog<'_>) -> Action {
         if !self.uploaded.is_empty() {
-            let mut next = Manifest::clone(&manifest);
+            let mut next = manifest.clone();
             (self.uploaded.drain(..)).for_each(|(segment, epochs)| next.push(segment, &epochs));
             // DeleteRecords may have overtaken the uploads.
             let removed = next.advance_log_start(next.log_start);
-            return self.commit(next, removed.iter().map(RemoteSegment::name).collect());
+            return self.commit(next, &removed);
         }
-        if local.mode == RemoteMode::Deleting && !manifest.segments.is_empty() {
-            // The log start offset stays, because the local log may have some of these records.
-            let mut next = Manifest::clone(&manifest);
-            next.truncate(next.log_start);
-            self.uploading.clear();
-            return self.commit(
-                next,
-                manifest.segments.iter().map(RemoteSegment::name).collect(),
-            );
-        }
-        let log_start = retained_from(now, &manifest, local);
+        let log_start = retained_from(now, manifest, local);
         if log_start > manifest.log_start {
-            let mut next = Manifest::clone(&manifest);
+            let mut next = manifest.clone();
             let removed = next.advance_log_start(log_start);
-            return self.commit(next, removed.iter().map(RemoteSegment::name).collect());
+            return self.commit(next, &removed);
         }
         if !self.garbage.is_empty() {
             let kept = self.garbage.len().saturating_sub(REMOTE_DELETES_PER_ROUND);
@@ -172,13 +262,10 @@ impl RemoteLogManager {
         if self.is_uploading {
             return Action::Wait;
         }
-        if now.monotonic >= self.sweep.0 {
-            let pause = self.sweep.1;
-            let next_pause = pause.saturating_mul(2).min(REMOTE_SWEEP_INTERVAL_MAX);
-            self.sweep = (now.monotonic.after(pause), next_pause);
+        if self.sweep.starts(now.monotonic) {
             return Action::List;
         }
-        match self.plan_uploads(&manifest, local) {
+        match self.plan_uploads(manifest, local) {
             uploads if uploads.is_empty() => Action::Wait,
             uploads => Action::Upload(uploads),
         }
@@ -187,93 +274,105 @@ impl RemoteLogManager {
     /// Handles the result of the last action.
     pub fn step(&mut self, now: Instant, input: Input) {
         match (core::mem::replace(&mut self.state, State::Unloaded), input) {
-            (_, Input::Loaded(Some(manifest))) if manifest.leader_epoch > self.leader_epoch => {
-                self.state = State::Fenced;
-            }
-            (_, Input::Loaded(manifest)) => self.state = State::Loaded(manifest),
-            (State::Committing(manifest, garbage), Input::Committed) => {
-                self.garbage.extend(garbage);
-                self.state = State::Owner(manifest);
-            }
-            (State::Committing(..), _) => {
-                marks::REMOTE_COMMIT_IN_DOUBT.reach();
-                self.sweep_soon(now);
-            }
-            (state, input) => {
-                self.state = state;
-                self.on_result(now, input);
-            }
-        }
-    }
-
-    fn on_result(&mut self, now: Instant, input: Input) {
-        match (input, &self.state) {
-            (Input::Uploaded(segments), _) => {
-                self.is_uploading = false;
+            (state, Input::Uploaded(segments)) => {
+                (self.state, self.is_uploading) = (state, false);
                 if segments.len() != self.uploading.len() {
-                    self.sweep_soon(now);
+                    self.sweep.hasten(now);
                 }
                 let epochs = core::mem::take(&mut self.uploading);
                 self.uploaded.extend(segments.into_iter().zip(epochs));
             }
-            (Input::Listed(mut names), State::Owner(manifest)) => {
-                // A later session may still commit its objects.
-                let sessions = manifest.sessions.0..=manifest.sessions.1;
-                names.retain(|name| {
-                    names::parse_segment(name).is_some_and(|(start, id)| {
-                        sessions.contains(&id.session) && !manifest.contains(start, id)
-                    })
-                });
-                if !names.is_empty() {
-                    marks::REMOTE_ORPHAN_FOUND.reach();
+            (_, Input::Found(found)) => {
+                (self.state, self.has_ledger) = (State::Loaded(found), true)
+            }
+            (_, Input::Loaded(manifest)) => {
+                let (access, entry) = (Access::Unclaimed, self.entry.clone());
+                self.state = State::Loaded(Box::new(Found {
+                    access,
+                    manifest,
+                    entry,
+                }));
+            }
+            (State::Starting(mut start), Input::Listed(names)) => {
+                start.on_listed(&names);
+                self.state = State::Starting(start);
+            }
+            (State::Starting(mut start), Input::Inspected(object)) => {
+                if let Some(object) = object {
+                    start.adopt(&object);
+                    self.inspected.insert(object.0.id, object);
                 }
-                self.garbage = names;
+                self.state = State::Starting(start);
             }
-            (Input::Failed, _) => {
-                // The next listing finds them again, so failing deletes do not block uploads.
-                self.garbage = Vec::new();
-                self.sweep_soon(now);
+            (State::Announcing(next), Input::Recorded) => self.state = State::Announced(next),
+            (State::Committing(it), Input::Committed) | (State::Committed(it), Input::Recorded) => {
+                self.inspected.clear();
+                if !self.has_ledger {
+                    (self.entry.log_start, self.entry.end) = (it.log_start, it.end());
+                }
+                let is_recorded =
+                    (it.log_start, it.end()) == (self.entry.log_start, self.entry.end);
+                self.state = match is_recorded && self.lagging_end.is_none() {
+                    true => State::Owner(it),
+                    false => State::Committed(it),
+                };
             }
-            _ => {}
+            (State::Owner(manifest), input) => {
+                match input {
+                    Input::Listed(names) => {
+                        self.garbage = self.sweep.select(now, names, (&manifest, &self.entry));
+                    }
+                    Input::Failed => {
+                        // The next listing finds them again, so they do not block uploads.
+                        self.garbage.clear();
+                        self.sweep.hasten(now);
+                    }
+                    _ => {}
+                }
+                self.state = State::Owner(manifest);
+            }
+            (state, _) => {
+                if matches!(state, State::Committing(_)) {
+                    marks::REMOTE_COMMIT_IN_DOUBT.reach();
+                }
+                self.sweep.hasten(now);
+            }
         }
     }
 
-    fn sweep_soon(&mut self, now: Instant) {
-        let due = now.after(self.sweep_interval_min);
-        self.sweep = (self.sweep.0.min(due), self.sweep_interval_min);
+    fn start_session(&mut self, mut start: Box<Start>, local: &LocalLog<'_>) -> Action {
+        if start.needs_listing() {
+            self.state = State::Starting(start);
+            return Action::List;
+        }
+        while let Some((id, offset)) = start.next_candidate() {
+            let Some(known) = self.inspected.get(&id).filter(|it| it.0.start == offset) else {
+                self.state = State::Starting(start);
+                return Action::Inspect(Box::new(Inspection::new(offset, id)));
+            };
+            start.adopt(known);
+        }
+        match start.finish(local) {
+            Verdict::Stop(stop, readable) => Action::Stop(stop, readable),
+            Verdict::RaiseEpoch(epoch) => Action::RaiseEpoch(epoch),
+            Verdict::Start(entry, next) => {
+                self.uploading.clear();
+                self.uploaded.clear();
+                (self.next_sequence, self.garbage) = (0, Vec::new());
+                self.lagging_end = Some(local.log.log_end()).filter(|end| *end < next.end());
+                (self.entry, self.state) = (entry.clone(), State::Announcing(next));
+                Action::Record(entry)
+            }
+        }
     }
 
-    fn start_session(&mut self, loaded: Option<Manifest>, log: &Log) -> Action {
-        let first_session = (self.random.next_u64() >> 33) as u32;
-        if loaded.is_none() && log.log_start() > 0 {
-            tracing::warn!(
-                log_start = log.log_start(),
-                "the store has no manifest, so the log starts at its first local record"
-            );
-        }
-        self.uploading.clear();
-        self.uploaded.clear();
-        let mut next = loaded.unwrap_or_else(|| Manifest::new(log.log_start(), first_session));
-        let divergence = next.divergence(log);
-        if divergence < next.end() {
-            marks::REMOTE_LOG_TRUNCATED.reach();
-            tracing::warn!(
-                offset = divergence,
-                end = next.end(),
-                "truncating the remote log, because the leader lacks its last records"
-            );
-            next.truncate(divergence);
-        }
-        (next.leader_epoch, next.sessions.1) = (self.leader_epoch, next.sessions.1 + 1);
-        (self.next_sequence, self.garbage) = (0, Vec::new());
-        self.commit(next, Vec::new())
-    }
-
-    fn commit(&mut self, mut next: Manifest, garbage: Vec<String>) -> Action {
-        next.revision = self.random.next_u64().cast_signed();
+    fn commit(&mut self, mut next: Manifest, removed: &[RemoteSegment]) -> Action {
+        next.revise(self.random.next_u64(), self.has_ledger);
         next.segments.shrink_to_fit();
         let next = Arc::new(next);
-        self.state = State::Committing(Arc::clone(&next), garbage);
+        // If the commit fails, the next session forgets them.
+        self.garbage.extend(removed.iter().map(RemoteSegment::name));
+        self.state = State::Committing(Arc::clone(&next));
         Action::Commit(next)
     }
 
@@ -326,7 +425,16 @@ fn retained_from(now: Now, manifest: &Manifest, local: &LocalLog<'_>) -> i64 {
             .bytes_below(local.high_watermark)
             .saturating_sub(uploaded);
     let mut log_start = local.delete_before;
-    for segment in manifest.segments.iter().filter(|_| config.delete) {
+    if manifest.segments.is_empty() && local.mode != RemoteMode::Deleting {
+        // Without uploads, retention applies to the local log alone.
+        return log_start.max(log.log_start());
+    }
+    for (at, segment) in manifest
+        .segments
+        .iter()
+        .enumerate()
+        .filter(|_| config.delete)
+    {
         size -= segment.size();
         let age = i128::from(now.wall.0) - i128::from(segment.retained_since);
         let is_old = config
@@ -336,7 +444,9 @@ fn retained_from(now: Now, manifest: &Manifest, local: &LocalLog<'_>) -> i64 {
             break;
         }
         marks::REMOTE_SEGMENT_EXPIRED.reach();
-        log_start = log_start.max(segment.end);
+        // A gap expires with the segment before it.
+        let next = manifest.segments.get(at + 1);
+        log_start = log_start.max(next.map_or(segment.end, |it| it.start));
     }
     log_start
 }

@@ -16,6 +16,10 @@ use crate::log::{
     snapshot,
 };
 
+/// The low bits of the revision of a manifest whose session is in the ledger. Release cb0bf6a7
+/// writes random revisions, and reads these manifests unchanged.
+const RECORDED_SESSION: i64 = 0x6f74_746c;
+
 /// Identifies one attempt to upload a segment. No attempt reuses another's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentId {
@@ -99,9 +103,11 @@ pub struct Manifest {
     /// Makes the bytes of each write unique, because a store may derive versions from them.
     pub(super) revision: i64,
     pub(super) log_start: i64,
-    /// Sorted and disjoint. There are gaps only where a leader had no records.
+    /// Sorted and disjoint. A gap means that records are lost.
     pub(super) segments: Vec<RemoteSegment>,
     pub(super) epochs: LeaderEpochs,
+    /// The period in which its leader has committed it. Only the ledger stores that.
+    pub(crate) period: i64,
 }
 
 impl Manifest {
@@ -113,7 +119,55 @@ impl Manifest {
             log_start,
             segments: Vec::new(),
             epochs: LeaderEpochs::default(),
+            period: 0,
         }
+    }
+
+    pub(super) fn revise(&mut self, random: u64, is_recorded: bool) {
+        self.revision =
+            (random << 32).cast_signed() | if is_recorded { RECORDED_SESSION } else { 0 };
+    }
+
+    pub(super) fn has_recorded_session(&self) -> bool {
+        self.revision & i64::from(u32::MAX) == RECORDED_SESSION
+    }
+
+    /// The lost offsets: between the segments, and from their end up to `local_start`.
+    #[doc(hidden)]
+    pub fn gaps(&self, local_start: i64) -> impl Iterator<Item = Range<i64>> {
+        let ends = [self.log_start]
+            .into_iter()
+            .chain(self.segments.iter().map(|it| it.end));
+        let starts = self.segments.iter().map(|it| it.start).chain([local_start]);
+        ends.zip(starts)
+            .map(|(from, to)| from..to)
+            .filter(|it| !it.is_empty())
+    }
+
+    /// Adds a segment that starts in a gap, up to `valid_end` or the next segment.
+    pub(super) fn insert(
+        &mut self,
+        mut segment: RemoteSegment,
+        own: &[EpochEntry],
+        valid_end: i64,
+    ) {
+        let at = self.position_of(segment.start);
+        let end = self
+            .segments
+            .get(at)
+            .map_or(valid_end, |it| it.start.min(valid_end));
+        if segment.end > end {
+            (segment.end, segment.snapshot_bytes) = (end, 0);
+        }
+        self.segments.insert(at, segment);
+        let known = self.epochs.entries().iter();
+        let earlier = known.clone().filter(|it| it.start_offset < segment.start);
+        let own = own.iter().filter(|it| it.start_offset < segment.end);
+        let later = known.filter(|it| it.start_offset >= segment.end);
+        self.epochs = LeaderEpochs::new(earlier.chain(own).chain(later).copied());
+        self.epochs.truncate_from_start(self.log_start);
+        let latest = self.epochs.latest().map_or(-1, |it| it.epoch);
+        self.leader_epoch = self.leader_epoch.max(latest);
     }
 
     /// The leader epoch of its writer.
@@ -313,6 +367,7 @@ impl Manifest {
             log_start,
             segments,
             epochs: LeaderEpochs::new(epochs),
+            period: 0,
         })
     }
 }

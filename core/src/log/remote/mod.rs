@@ -5,23 +5,37 @@
 //! partition's [`Manifest`] in the store. See docs/adr/0028.
 //!
 //! - [`RemoteLogManager`] decides what the leader uploads, commits and deletes.
+//! - [`ledger`] is what the metadata records, and [`claim`] decides whose the store is.
 //! - [`SegmentCopy`] turns a local segment into an object.
 //! - [`RemoteCache`] decides which parts of objects are read, and serves fetches from them.
 //!
 //! Safety rules:
 //! - Only sealed, synced segments below the last stable offset are uploaded.
-//! - A local segment is deleted only after a committed manifest covers it.
+//! - Nothing is written to a store whose owner does not match the ledger.
+//! - A local segment is deleted only after a committed manifest and the ledger cover it.
 //! - A manifest is replaced only if it is unchanged, and never by a leader of an earlier epoch.
 //! - An object is deleted only after a commit that makes it impossible to refer to it again.
 
 mod cache;
+#[doc(hidden)]
+pub mod changes;
+#[doc(hidden)]
+pub mod claim;
 mod config;
 mod copy;
+mod entry;
 mod format;
+mod inspect;
+#[doc(hidden)]
+pub mod ledger;
 mod manager;
 mod manifest;
 pub mod names;
 mod object;
+mod pace;
+mod session;
+mod stop;
+mod sweep;
 pub mod topics;
 
 pub use self::{
@@ -32,6 +46,14 @@ pub use self::{
     manager::{Action, Input, LocalLog, RemoteLogManager},
     manifest::{Manifest, RemoteSegment, SegmentId},
     object::{Chunk, Piece},
+};
+#[doc(hidden)]
+pub use self::{
+    entry::Entry,
+    inspect::{Inspected, Inspection},
+    pace::Pace,
+    session::Found,
+    stop::Stop,
 };
 
 /// The topic in which Apache Kafka lists its remote segments. Only its plug-in can read those.

@@ -2,7 +2,8 @@
 //!
 //! | name | contents |
 //! | --- | --- |
-//! | `topics/TOPIC_ID` | a metadata offset at which the topic existed, as text |
+//! | `owner` | the token of the cluster that may write to the store |
+//! | `topics/TOPIC_ID` | a marker of release cb0bf6a7, which is deleted with its topic |
 //! | `logs/TOPIC_ID/PARTITION/manifest` | the partition's [`Manifest`](super::Manifest) |
 //! | `logs/TOPIC_ID/PARTITION/OFFSET-SESSION-SEQUENCE.segment` | a segment |
 //! | `probes/NODE_ID` | briefly, while a broker tests conditional writes |
@@ -15,6 +16,10 @@ use super::{PartitionKey, SegmentId};
 
 /// The directory of the topics' markers.
 pub const TOPICS: &str = "topics";
+
+/// The object that identifies the store and its cluster.
+#[doc(hidden)]
+pub const OWNER: &str = "owner";
 
 /// The name of a manifest in its partition's directory.
 pub const MANIFEST: &str = "manifest";

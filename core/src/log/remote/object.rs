@@ -8,7 +8,7 @@ use alloc::{sync::Arc, vec::Vec};
 use core::ops::Range;
 
 use bytes::Bytes;
-use ottla_wire::records::crc32c;
+use ottla_wire::{Decoder, records::crc32c};
 
 use super::{
     Corrupt,
@@ -80,6 +80,18 @@ impl Index {
             })
         })?;
         numbers.finish().map(|()| Self { chunks, aborted })
+    }
+
+    /// The size of the index at the start of `bytes`.
+    pub(super) fn size_at(bytes: &Bytes) -> Option<usize> {
+        let mut decoder = Decoder::new(bytes.clone());
+        decoder.varlong().ok()?;
+        for _list in 0..2 {
+            for _ in 0..decoder.varlong().ok()?.checked_mul(4)? {
+                decoder.varlong().ok()?;
+            }
+        }
+        Some(bytes.len() - decoder.remaining().checked_sub(size_of::<u32>())?)
     }
 
     /// The position of a chunk in the object.

@@ -12,6 +12,7 @@ use crate::{
 };
 
 /// The contents of a topic's marker. The topic must exist at this metadata offset.
+#[deprecated(note = "the metadata records which topics are tiered")]
 #[must_use]
 pub fn marker(metadata_offset: i64) -> Bytes {
     format!("{metadata_offset}\n").into()
@@ -19,6 +20,7 @@ pub fn marker(metadata_offset: i64) -> Bytes {
 
 /// Whether the topic with this marker has been deleted. `image` includes `applied_offset`. A broker
 /// whose metadata is older than the marker cannot tell a deleted topic from a new one.
+#[deprecated(note = "a marker does not prove which cluster wrote it")]
 #[must_use]
 pub fn is_deleted(image: &MetadataImage, applied_offset: i64, topic: Uuid, marker: &[u8]) -> bool {
     let text = str::from_utf8(marker)
@@ -129,6 +131,7 @@ pub(crate) mod tests {
     }
 
     #[test]
+    #[expect(deprecated, reason = "released functions keep working")]
     fn unknown_topic_is_deleted_only_if_the_metadata_has_reached_its_marker() {
         let (image, topic) = (MetadataImage::new(), Uuid::from_parts(7, 7));
         assert!(is_deleted(&image, 40, topic, &marker(40)));

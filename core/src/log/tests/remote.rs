@@ -1,5 +1,7 @@
 //! Tiered storage, with a log in memory and a store that is a map.
 
+mod mistakes;
+
 use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
@@ -20,13 +22,14 @@ use crate::{
             Upload,
         },
     },
+    partition::LossConsent,
     time::{Duration, Instant, Now, Timestamp},
 };
 
 const PARTITION: PartitionKey = (Uuid::ZERO, 0);
 const CHUNK_BYTES: usize = 300;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Store {
     manifest: Option<Bytes>,
     objects: BTreeMap<String, Bytes>,
@@ -119,7 +122,8 @@ struct Leader {
 
 impl Leader {
     fn new(epoch: i32) -> Self {
-        let manager = RemoteLogManager::new(epoch, epoch as u64, Duration::from_secs(1));
+        let manager = RemoteLogManager::new(epoch, epoch as u64, Duration::from_secs(1))
+            .with_delete_delay(Duration::ZERO);
         Self {
             manager,
             version: None,
@@ -143,6 +147,11 @@ impl Leader {
             high_watermark,
             stable_end,
             delete_before: 0,
+            period: None,
+            consent: LossConsent {
+                allows_unclean_elections: true,
+                ..LossConsent::default()
+            },
         };
         let input = match self.manager.next_action(now, &local) {
             Action::Wait => return false,
@@ -169,6 +178,7 @@ impl Leader {
                 Input::Deleted
             }
             Action::List => Input::Listed(store.objects.keys().cloned().collect()),
+            other => panic!("{other:?}"),
         };
         self.manager
             .step(self.now, if loses_response { Input::Failed } else { input });

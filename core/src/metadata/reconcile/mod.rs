@@ -29,6 +29,7 @@ use super::{
 };
 use crate::{
     config::{Entries, Layers},
+    log::remote::ledger::Ledger,
     partition::{PartitionConfig, TopicPartition},
 };
 
@@ -140,7 +141,7 @@ impl<'a> Reconciler<'a> {
                         name,
                         topic_id,
                         role,
-                        config: self.with_consent(&config, partition),
+                        config: self.for_partition(&config, (topic_id, index), partition),
                         directory: self.directory(partition),
                     });
                 } else if !partition.has_replica(self.node_id) && stored(&name).is_some() {
@@ -215,8 +216,8 @@ impl<'a> Reconciler<'a> {
             actions.extend(
                 self.assigned(topic)
                     .map(|(name, partition)| Action::Configure {
+                        config: self.for_partition(&config, (topic.id, name.partition), partition),
                         name,
-                        config: self.with_consent(&config, partition),
                     }),
             );
         }
@@ -233,10 +234,11 @@ impl<'a> Reconciler<'a> {
             .map(|(&index, partition)| (TopicPartition::new(topic.name.as_str(), index), partition))
     }
 
-    /// The topic's configuration, with the losses that are accepted for this partition.
-    fn with_consent(
+    /// The topic's configuration, with this partition's accepted losses and remote log.
+    fn for_partition(
         &self,
         config: &PartitionConfig,
+        key: (Uuid, i32),
         partition: &PartitionImage,
     ) -> PartitionConfig {
         let mut config = config.clone();
@@ -248,6 +250,10 @@ impl<'a> Reconciler<'a> {
                 && !partition.eligible_leader_replicas.contains(&self.node_id)
         });
         config.consent.is_only_replica = self.is_standalone || partition.replicas.len() == 1;
+        Ledger::of(self.image).configure(key, &mut config.remote);
+        config.remote.is_out_of_sync = config.remote.is_readable()
+            && !partition.is_in_sync(self.node_id)
+            && !partition.eligible_leader_replicas.contains(&self.node_id);
         config
     }
 

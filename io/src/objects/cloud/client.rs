@@ -46,22 +46,34 @@ pub fn prepare_tls() {
 /// # Errors
 /// If the URL or those variables are invalid. For an unknown scheme, the text lists `schemes`.
 pub fn connect(url: &str, schemes: &str) -> Result<(Arc<dyn ObjectStore>, Path), String> {
-    let parsed = Url::parse(url).map_err(|error| error.to_string())?;
-    let (scheme, root) = ObjectStoreScheme::parse(&parsed).map_err(|error| error.to_string())?;
-    let store = open(&scheme, url).map_err(|error| reason(&error))?;
-    Ok((
-        store.ok_or_else(|| format!("the supported schemes are {schemes}"))?,
-        root,
-    ))
-}
-
-fn open(scheme: &ObjectStoreScheme, url: &str) -> Result<Option<Arc<dyn ObjectStore>>, Error> {
     // The callers do their own retries and log them.
     let retry = RetryConfig {
         max_retries: 2,
         retry_timeout: Duration::from_secs(20),
         ..RetryConfig::default()
     };
+    connect_with(url, schemes, retry)
+}
+
+pub(super) fn connect_with(
+    url: &str,
+    schemes: &str,
+    retry: RetryConfig,
+) -> Result<(Arc<dyn ObjectStore>, Path), String> {
+    let parsed = Url::parse(url).map_err(|error| error.to_string())?;
+    let (scheme, root) = ObjectStoreScheme::parse(&parsed).map_err(|error| error.to_string())?;
+    let store = open(&scheme, url, retry).map_err(|error| reason(&error))?;
+    Ok((
+        store.ok_or_else(|| format!("the supported schemes are {schemes}"))?,
+        root,
+    ))
+}
+
+fn open(
+    scheme: &ObjectStoreScheme,
+    url: &str,
+    retry: RetryConfig,
+) -> Result<Option<Arc<dyn ObjectStore>>, Error> {
     let timeout = ClientConfigKey::Timeout;
     // The environment overrides the default.
     let limit = |name: &str| std::env::var(name).unwrap_or_else(|_| REQUEST_TIMEOUT.to_owned());
@@ -105,6 +117,16 @@ pub fn reason(error: &Error) -> String {
         text.trim_end_matches([':', ' ']).replace(['\n', '\r'], " ")
     });
     line.chars().take(WHY_CHARS).collect()
+}
+
+/// Whether the store asks for fewer requests.
+pub(super) fn is_throttled(error: &Error) -> bool {
+    let text = error.to_string();
+    let status = text.split_once(STATUS).map_or("", |it| it.1);
+    status.starts_with("429")
+        || ["SlowDown", "ServerBusy"]
+            .iter()
+            .any(|it| status.contains(it))
 }
 
 /// Extracts the message and code from an error body: XML, or possibly JSON from Google.

@@ -12,8 +12,8 @@ use std::{
 use bytes::Bytes;
 use futures_util::{TryStreamExt as _, future::BoxFuture};
 use object_store::{
-    Error, MultipartUpload, ObjectMeta, ObjectStoreExt as _, PutMode, PutPayload, UpdateVersion,
-    path::Path,
+    Error, MultipartUpload, ObjectMeta, ObjectStoreExt as _, PutMode, PutPayload, RetryConfig,
+    UpdateVersion, path::Path,
 };
 
 pub use self::client::{PART_BYTES, connect, found, prepare_tls, reason};
@@ -22,6 +22,8 @@ use super::{ObjectStore, ObjectWriter, Version};
 /// A prefix in a bucket. Its calls need a tokio runtime.
 pub struct CloudStore {
     store: Arc<dyn object_store::ObjectStore>,
+    /// Retries for longer, because one throttled part would fail a whole object.
+    uploads: Arc<dyn object_store::ObjectStore>,
     root: Path,
 }
 
@@ -39,8 +41,15 @@ impl CloudStore {
     /// If the URL or the environment's settings are invalid.
     pub fn new(url: &str) -> Result<Self> {
         prepare_tls();
-        let (store, root) = connect(url, "s3, gs, az, abfs and file").map_err(io::Error::other)?;
-        Ok(Self { store, root })
+        let schemes = "s3, gs, az, abfs and file";
+        let (store, root) = connect(url, schemes).map_err(io::Error::other)?;
+        let uploads = client::connect_with(url, schemes, RetryConfig::default());
+        let (uploads, _) = uploads.map_err(io::Error::other)?;
+        Ok(Self {
+            store,
+            uploads,
+            root,
+        })
     }
 
     fn path(&self, name: &str) -> Result<Path> {
@@ -60,6 +69,7 @@ fn convert(error: Error) -> io::Error {
             ErrorKind::PermissionDenied,
             format!("access is denied: {why}"),
         ),
+        _ if client::is_throttled(&error) => io::Error::new(ErrorKind::ResourceBusy, why),
         _ => io::Error::other(why),
     }
 }
@@ -125,7 +135,7 @@ impl ObjectStore for CloudStore {
     fn create<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Box<dyn ObjectWriter>>> {
         Box::pin(async move {
             Ok(Box::new(Writer {
-                store: Arc::clone(&self.store),
+                store: Arc::clone(&self.uploads),
                 path: self.path(name)?,
                 pieces: Vec::new(),
                 upload: None,
@@ -228,8 +238,10 @@ impl Drop for Writer {
 #[cfg(test)]
 impl CloudStore {
     pub(super) fn in_memory() -> Self {
+        let store = Arc::new(object_store::memory::InMemory::new());
         Self {
-            store: Arc::new(object_store::memory::InMemory::new()),
+            uploads: Arc::clone(&store) as _,
+            store,
             root: Path::from("prefix"),
         }
     }

@@ -83,16 +83,18 @@ kinds! {
 }
 
 /// The faults that need the simulator's model of a disk, a clock or an object store.
-const SIMULATOR_ONLY: [&str; 16] = [
+const SIMULATOR_ONLY: [&str; 19] = [
     "absent-volume",
     "bit-rot",
     "clock-drift",
+    "clone-cluster",
     "clone-node",
     "delayed-reads",
     "late-reads",
     "misdirected-write",
     "read-errors",
     "remove-files",
+    "restore-manifest",
     "restore-volume",
     "slow-store",
     "stale-listings",
@@ -100,6 +102,7 @@ const SIMULATOR_ONLY: [&str; 16] = [
     "store-timeouts",
     "sync-errors",
     "write-errors",
+    "wrong-store",
 ];
 
 impl Kind {

@@ -1,6 +1,6 @@
 //! ListOffsets (2): the earliest and latest offsets of partitions, and lookups by timestamp.
 
-use std::sync::Arc;
+use std::{io::ErrorKind, sync::Arc, time::Duration};
 
 use ottla_io::Io;
 use ottla_wire::{
@@ -16,7 +16,7 @@ use crate::{
     broker::Broker,
     context::RequestContext,
     handlers::{errors, fan_out::fan_out, partition_lookup},
-    storage::{Isolation, ListedOffset, OffsetSpec},
+    storage::{Isolation, ListedOffset, OffsetSpec, ReadError},
 };
 
 /// Looks up the partitions concurrently. A duplicated partition gets `INVALID_REQUEST`.
@@ -31,6 +31,8 @@ pub async fn handle<I: Io>(
         (replica, _) if replica >= 0 || replica == -2 => Isolation::LogEnd,
         _ => Isolation::ReadUncommitted,
     };
+    let timeout = u64::try_from(request.timeout_ms).ok().filter(|it| *it > 0);
+    let timeout = timeout.map(Duration::from_millis);
     let named = request.topics.iter().flat_map(|topic| {
         let partitions = topic.partitions.iter();
         partitions.map(|partition| (topic.name.as_str(), partition.partition_index))
@@ -38,11 +40,12 @@ pub async fn handle<I: Io>(
     let duplicates = &partition_lookup::duplicates(named);
     let results = fan_out(request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(move |partition| async move {
-            let listed =
-                match duplicates.contains(&(topic.name.as_str(), partition.partition_index)) {
-                    true => Err(ErrorCode::InvalidRequest),
-                    false => list(broker, context, &topic.name, partition, isolation).await,
-                };
+            let listed = match duplicates
+                .contains(&(topic.name.as_str(), partition.partition_index))
+            {
+                true => Err(ErrorCode::InvalidRequest),
+                false => list(broker, context, &topic.name, partition, isolation, timeout).await,
+            };
             respond(partition.partition_index, context.api_version, listed)
         })
     }));
@@ -64,6 +67,7 @@ async fn list<I: Io>(
     topic: &Str,
     requested: &ListOffsetsPartition,
     isolation: Isolation,
+    timeout: Option<Duration>,
 ) -> Result<ListedOffset, ErrorCode> {
     let spec = spec(requested.timestamp, context.api_version)?;
     let partition = partition_lookup::find(broker, topic, requested.partition_index)?;
@@ -75,9 +79,14 @@ async fn list<I: Io>(
         confirmed.map_err(|error| errors::of_query(&error))?;
     }
     partition
-        .list_offset(spec, isolation, epoch)
+        .list_offset_within(spec, isolation, epoch, timeout)
         .await
-        .map_err(|error| errors::of_read(&error))
+        .map_err(|error| match error {
+            ReadError::Io(error) if error.kind() == ErrorKind::TimedOut => {
+                ErrorCode::RequestTimedOut
+            }
+            error => errors::of_read(&error),
+        })
 }
 
 /// Parses a timestamp. Some negative values are special, each from a certain version on.

@@ -5,11 +5,15 @@ mod forward;
 mod probe;
 pub(super) mod registration;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use ottla_core::{
     controller::{ProducerIdBlock, Request, RequestError, Response},
     limits::CONTROLLER_REQUESTS_WAITING_MAX,
+    log::remote::changes::Change,
 };
 use ottla_io::Io;
 use ottla_wire::ErrorCode;
@@ -51,6 +55,8 @@ pub struct ControllerClient<I: Io> {
     requests: mpsc::Sender<ControllerEvent>,
     producer_ids: Mutex<ProducerIdBlock>,
     probes: Probes,
+    /// The identity of this controller's files, if it has tiered storage.
+    disk: OnceLock<Change>,
 }
 
 impl<I: Io> ControllerClient<I> {
@@ -69,6 +75,7 @@ impl<I: Io> ControllerClient<I> {
                 length: 0,
             }),
             probes: Probes::default(),
+            disk: OnceLock::new(),
         };
         (client, receiver)
     }
@@ -122,6 +129,10 @@ impl<I: Io> ControllerClient<I> {
         self.quorum_for(context).filter(|it| !it.is_leader())
     }
 
+    pub(crate) fn set_disk(&self, disk: Change) {
+        self.disk.get_or_init(|| disk);
+    }
+
     /// Sends a request to the local controller, without forwarding.
     pub(crate) async fn submit_local(&self, request: Request) -> Result<Response, RequestError> {
         let (Some(quorum), Request::AlterReassignments(_) | Request::UnregisterBroker { .. }) =
@@ -138,7 +149,12 @@ impl<I: Io> ControllerClient<I> {
         }
     }
 
-    async fn call(&self, request: Request) -> Result<Response, RequestError> {
+    async fn call(&self, mut request: Request) -> Result<Response, RequestError> {
+        if let (Request::AlterPartition { request, .. }, Some(disk)) =
+            (&mut request, self.disk.get())
+        {
+            disk.prepend_to(&mut request.unknown_tagged_fields);
+        }
         let (sender, response) = oneshot::channel();
         let event = ControllerEvent::Request(request, sender);
         let sent = self.requests.send(event).await;

@@ -18,7 +18,7 @@ use std::{
 };
 
 use ottla_core::{
-    limits::{REMOTE_CACHE_BYTES, REMOTE_CHUNK_BYTES, REMOTE_REQUEST_TIMEOUT},
+    limits::{REMOTE_CACHE_BYTES, REMOTE_CHUNK_BYTES, REMOTE_DELETE_DELAY, REMOTE_REQUEST_TIMEOUT},
     log::remote::{RemoteCache, RemoteSettings},
     replication::Throttle,
 };
@@ -32,7 +32,7 @@ pub(super) use self::read::{RemotePlan, RemoteRange};
 use self::store::Slots;
 pub(crate) use self::{
     store::{Operation, Store},
-    tasks::{MarkTopic, PartitionTasks},
+    tasks::{Cluster, PartitionTasks},
 };
 use super::{PartitionHandle, Storage};
 
@@ -50,6 +50,8 @@ pub struct TieredSettings {
     pub chunk_bytes: usize,
     /// The timeout of each request to the store.
     pub request_timeout: Duration,
+    /// `ottla.remote.delete.delay.ms`.
+    pub delete_delay: Duration,
 }
 
 impl TieredSettings {
@@ -62,6 +64,7 @@ impl TieredSettings {
             cache_bytes: REMOTE_CACHE_BYTES,
             chunk_bytes: REMOTE_CHUNK_BYTES,
             request_timeout: REMOTE_REQUEST_TIMEOUT,
+            delete_delay: REMOTE_DELETE_DELAY,
         }
     }
 }
@@ -71,6 +74,7 @@ pub(crate) struct Remote<I: Io> {
     io: I,
     pub(crate) store: Store<I>,
     chunk_bytes: usize,
+    delete_delay: Duration,
     settings: Mutex<RemoteSettings>,
     cache: Mutex<RemoteCache>,
     /// Changes when a load of the cache ends.
@@ -147,6 +151,7 @@ impl<I: Io> Storage<I> {
                 tiered.request_timeout,
             ),
             chunk_bytes: tiered.chunk_bytes,
+            delete_delay: tiered.delete_delay,
             settings: Mutex::new(settings),
             cache: Mutex::new(RemoteCache::new(tiered.cache_bytes)),
             loaded: watch::Sender::new(()),

@@ -121,6 +121,8 @@ fn query_error(error: LoadError, offset: i64) -> QueryError {
 pub(in crate::storage) struct RemoteRange {
     pub(in crate::storage) manifest: Arc<Manifest>,
     pub(in crate::storage) local_start: i64,
+    /// The request's own timeout (KIP-1075).
+    pub(in crate::storage) timeout: Option<Duration>,
 }
 
 impl RemoteRange {
@@ -212,11 +214,11 @@ impl<I: Io> PartitionHandle<I> {
                 }
             }
         };
-        let found = remote
-            .io
-            .timeout(remote.settings().list_offsets_timeout, search)
-            .await;
-        found.ok_or(QueryError::RemoteUnavailable)?
+        let timeout = range
+            .timeout
+            .unwrap_or(remote.settings().list_offsets_timeout);
+        let found = remote.io.timeout(timeout, search).await;
+        found.ok_or_else(|| io::Error::from(io::ErrorKind::TimedOut))?
     }
 
     async fn first_remote_since(

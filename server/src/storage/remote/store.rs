@@ -13,7 +13,10 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use ottla_core::{log::remote::names, time::Instant};
+use ottla_core::{
+    log::remote::{Pace, names},
+    time::Instant,
+};
 use ottla_io::{
     Io,
     objects::{ObjectStore, ObjectWriter, Version},
@@ -29,6 +32,14 @@ const CONTROL_REQUESTS_MAX: usize = 32;
 /// An outage fails every partition's requests. The log gets one failure in this time.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Google Cloud Storage and others accept one write a second to a name. A throttled write is
+/// repeated after this time, a few times.
+const THROTTLED_PAUSE: Duration = Duration::from_millis(1100);
+const THROTTLED_RETRIES: usize = 4;
+
+/// The request timeouts without a slow upload after which more uploads are tried at once.
+const QUICK_TIMEOUTS: u32 = 10;
+
 /// A kind of request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Operation {
@@ -36,9 +47,9 @@ pub(crate) enum Operation {
     Fetch,
     /// Writes a part of a segment.
     Copy,
-    /// Reads a manifest or a marker.
+    /// Reads a manifest or the owner.
     Load,
-    /// Writes a manifest or a marker.
+    /// Writes a manifest or the owner.
     Commit,
     List,
     Delete,
@@ -74,6 +85,9 @@ pub(crate) struct Store<I> {
     prefix: String,
     timeout: Duration,
     control_requests: Slots,
+    copy_requests: Slots,
+    /// With the time at which a request of an upload last exceeded the timeout.
+    pace: Mutex<(Pace, Instant)>,
     counters: [Counters; Operation::ALL.len()],
     warned_at: Mutex<Option<Instant>>,
     has_passed_probe: OnceCell<()>,
@@ -92,6 +106,8 @@ impl<I: Io> Store<I> {
             prefix: names::cluster_directory(cluster_id),
             timeout,
             control_requests: Slots::default(),
+            copy_requests: Slots::default(),
+            pace: Mutex::default(),
             counters: Default::default(),
             warned_at: Mutex::default(),
             has_passed_probe: OnceCell::new(),
@@ -117,7 +133,7 @@ impl<I: Io> Store<I> {
     }
 
     /// Counts and logs a failure.
-    pub(super) fn report(&self, operation: Operation, name: &str, error: Error) -> Error {
+    pub(crate) fn report(&self, operation: Operation, name: &str, error: Error) -> Error {
         self.counters(operation)
             .errors
             .fetch_add(1, Ordering::Relaxed);
@@ -146,9 +162,52 @@ impl<I: Io> Store<I> {
         self.counters(operation)
             .requests
             .fetch_add(1, Ordering::Relaxed);
-        let result = self.io.timeout(self.timeout, request()).await;
+        let result = match operation {
+            Operation::Copy => self.transfer(request()).await,
+            _ => self.io.timeout(self.timeout, request()).await,
+        };
         let result = result.unwrap_or_else(|| Err(ErrorKind::TimedOut.into()));
         result.map_err(|error| self.report(operation, name, error))
+    }
+
+    pub(super) fn pace(&self) -> Pace {
+        lock(&self.pace).0
+    }
+
+    /// Gives a request of an upload the time that its share of a slow link needs.
+    async fn transfer<T: Send>(&self, mut request: BoxFuture<'_, Result<T>>) -> Option<Result<T>> {
+        let (_slot, pace) = (self.copy_requests.acquire(usize::MAX).await, self.pace());
+        let (mut elapsed, mut in_flight, mut result) = (0, 0, None);
+        while result.is_none() && elapsed < pace.timeouts(in_flight) {
+            in_flight = in_flight.max(self.copy_requests.used.load(Ordering::Relaxed));
+            result = self.io.timeout(self.timeout, &mut request).await;
+            if result.is_none() {
+                in_flight = in_flight.max(self.copy_requests.used.load(Ordering::Relaxed));
+                lock(&self.pace).1 = self.io.now().monotonic;
+                elapsed += 1;
+            }
+        }
+        if elapsed > 0 && !matches!(result, Some(Ok(_))) {
+            lock(&self.pace).0.on_timeout(pace);
+        }
+        result
+    }
+
+    /// Repeats a write while the store throttles it.
+    fn retry_throttled<'a, T: Send + 'a>(
+        &'a self,
+        request: impl Fn() -> BoxFuture<'a, Result<T>> + Send + 'a,
+    ) -> BoxFuture<'a, Result<T>> {
+        Box::pin(async move {
+            for _ in 0..THROTTLED_RETRIES {
+                match request().await {
+                    Err(error) if error.kind() == ErrorKind::ResourceBusy => {}
+                    result => return result,
+                }
+                self.io.sleep(THROTTLED_PAUSE).await;
+            }
+            request().await
+        })
     }
 
     pub(crate) async fn get(&self, name: &str) -> Result<Option<(Bytes, Version)>> {
@@ -180,7 +239,7 @@ impl<I: Io> Store<I> {
         let path = self.path(name);
         self.count_bytes(Operation::Commit, contents.len());
         self.perform(Operation::Commit, name, || {
-            self.objects.put_if(&path, contents, expected)
+            self.retry_throttled(|| self.objects.put_if(&path, contents.clone(), expected))
         })
         .await
     }
@@ -204,7 +263,12 @@ impl<I: Io> Store<I> {
 
     pub(super) async fn finish(&self, name: &str, writer: Box<dyn ObjectWriter>) -> Result<()> {
         self.perform(Operation::Copy, name, || writer.finish())
-            .await
+            .await?;
+        let (pace, slow_at) = &mut *lock(&self.pace);
+        if self.io.now().monotonic.since(*slow_at) > QUICK_TIMEOUTS * self.timeout {
+            pace.on_quick_success();
+        }
+        Ok(())
     }
 
     pub(crate) async fn list(&self, directory: &str) -> Result<Vec<String>> {
@@ -215,8 +279,10 @@ impl<I: Io> Store<I> {
 
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {
         let path = self.path(name);
-        self.perform(Operation::Delete, name, || self.objects.delete(&path))
-            .await
+        self.perform(Operation::Delete, name, || {
+            self.retry_throttled(|| self.objects.delete(&path))
+        })
+        .await
     }
 
     /// Deletes objects of `directory`, a few at a time, up to the first failure.

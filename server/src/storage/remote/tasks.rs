@@ -15,12 +15,15 @@ use futures_util::{
 };
 use ottla_core::{
     log::remote::{
-        Action, Input, Manifest, PartitionKey, RemoteLogManager, RemoteSegment, Upload, names,
+        Action, Entry, Found, Input, Inspected, Inspection, Manifest, PartitionKey,
+        RemoteLogManager, RemoteSegment, Stop, Upload,
+        changes::Change,
+        claim::{Access, Claim, Intent},
+        names,
     },
     partition::{self, RemoteInput, RemoteTask},
 };
 use ottla_io::{Io, Task, objects::Version};
-use ottla_wire::Uuid;
 use tokio::sync::Notify;
 
 use super::{Operation, Remote, upload::upload_all};
@@ -33,8 +36,19 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// The producer snapshots that a follower tries before it loads the manifest again.
 const RESTART_POINTS_MAX: usize = 16;
 
-/// Writes a topic's marker, which must precede its other objects.
-pub(crate) type MarkTopic = Arc<dyn Fn(Uuid) -> BoxFuture<'static, io::Result<()>> + Send + Sync>;
+/// The least time between two checks of a stopped partition.
+const STOPPED_INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+/// What the tasks need from the cluster's metadata. Failures are already reported.
+pub(crate) trait Cluster: Send + Sync {
+    /// Compares the store's owner with the ledger.
+    fn access(&self, intent: Intent) -> BoxFuture<'_, io::Result<Access>>;
+
+    fn entry(&self, partition: PartitionKey) -> Entry;
+
+    /// Succeeds once this broker's metadata has the change.
+    fn record(&self, change: Change) -> BoxFuture<'_, io::Result<()>>;
+}
 
 /// A task that ends when this is dropped.
 pub(super) struct Aborting<T>(pub(super) Task<T>);
@@ -60,16 +74,20 @@ struct Running {
 pub(crate) struct PartitionTasks<I: Io> {
     storage: Weak<Shared<I>>,
     remote: Arc<Remote<I>>,
-    mark_topic: MarkTopic,
+    cluster: Arc<dyn Cluster>,
     running: BTreeMap<PartitionKey, Running>,
 }
 
 impl<I: Io> PartitionTasks<I> {
-    pub(crate) fn new(storage: &Storage<I>, remote: Arc<Remote<I>>, mark_topic: MarkTopic) -> Self {
+    pub(crate) fn new(
+        storage: &Storage<I>,
+        remote: Arc<Remote<I>>,
+        cluster: Arc<dyn Cluster>,
+    ) -> Self {
         Self {
             storage: Arc::downgrade(&storage.shared),
             remote,
-            mark_topic,
+            cluster,
             running: BTreeMap::new(),
         }
     }
@@ -109,12 +127,14 @@ impl<I: Io> PartitionTasks<I> {
         let wakeup = Arc::<Notify>::default();
         let job = Job {
             remote: Arc::clone(&self.remote),
-            mark_topic: Arc::clone(&self.mark_topic),
+            cluster: Arc::clone(&self.cluster),
             key: partition.remote_key(),
             partition,
             reopen_count,
             wakeup: Arc::clone(&wakeup),
             version: None,
+            claim: None,
+            stop: None,
             backoff: BACKOFF_MIN,
         };
         let handle = Aborting(self.remote.io.spawn("remote-log", job.run(task)));
@@ -129,13 +149,17 @@ impl<I: Io> PartitionTasks<I> {
 
 struct Job<I: Io> {
     remote: Arc<Remote<I>>,
-    mark_topic: MarkTopic,
+    cluster: Arc<dyn Cluster>,
     partition: PartitionHandle<I>,
     key: PartitionKey,
     reopen_count: u64,
     wakeup: Arc<Notify>,
     /// The version of the manifest that this task has last read or written.
     version: Option<Version>,
+    /// The claim under which it has done so.
+    claim: Option<Claim>,
+    /// Why tiering has stopped, and whether that has been logged.
+    stop: Option<(Stop, bool)>,
     backoff: Duration,
 }
 
@@ -181,21 +205,15 @@ impl<I: Io> Job<I> {
 
     async fn lead(&mut self, epoch: i32) {
         let (io, sweep_interval) = (self.remote.io.clone(), self.remote.store.request_timeout());
-        let mut manager = RemoteLogManager::new(epoch, io.random_u64(), sweep_interval);
-        let mut uploads = None;
+        let mut manager = RemoteLogManager::new(epoch, io.random_u64(), sweep_interval)
+            .with_delete_delay(self.remote.delete_delay);
+        let (mut uploads, mut is_first) = (None, true);
         loop {
             if let Some(manifest) = manager.manifest() {
-                self.send(RemoteInput::Committed(Arc::clone(manifest)));
+                self.publish(manifest, std::mem::take(&mut is_first));
             }
-            let action = {
-                let state = self.partition.hosted.state();
-                let partition = state
-                    .partition()
-                    .filter(|_| state.replica.reopen_count() == self.reopen_count);
-                match partition.and_then(|it| it.local_log(epoch)) {
-                    Some(local) => manager.next_action(io.now(), &local),
-                    None => return,
-                }
+            let Some((action, readable)) = self.next_action(&mut manager, epoch) else {
+                return;
             };
             let (input, has_succeeded) = match action {
                 Action::Upload(started) => {
@@ -204,10 +222,22 @@ impl<I: Io> Job<I> {
                 }
                 Action::Wait => {
                     let Some((segments, is_complete)) = self.wait(&mut uploads).await else {
+                        if uploads.is_none() && self.is_manifest_replaced().await {
+                            return;
+                        }
                         continue;
                     };
                     (Input::Uploaded(segments), is_complete)
                 }
+                Action::Stop(stop, readable) => {
+                    uploads = None;
+                    manager.step(io.now().monotonic, Input::Uploaded(Vec::new()));
+                    self.pause(stop, RemoteInput::Stopped(epoch, readable))
+                        .await;
+                    continue;
+                }
+                Action::RaiseEpoch(to) => return self.raise_epoch(epoch, to).await,
+                Action::Advance(from, to) => return self.advance(epoch, from, to),
                 action => {
                     let input = self.perform(action).await.unwrap_or(Input::Failed);
                     let has_succeeded = !matches!(input, Input::Failed);
@@ -216,9 +246,94 @@ impl<I: Io> Job<I> {
             };
             manager.step(io.now().monotonic, input);
             if !has_succeeded {
+                if readable.is_some() {
+                    self.send(RemoteInput::Stopped(epoch, readable));
+                }
                 self.back_off().await;
             }
         }
+    }
+
+    /// The next action, and the records to serve if it fails. `None` if this task is outdated.
+    fn next_action(
+        &self,
+        manager: &mut RemoteLogManager,
+        epoch: i32,
+    ) -> Option<(Action, Option<Arc<Manifest>>)> {
+        let state = self.partition.hosted.state();
+        let partition = state
+            .partition()
+            .filter(|_| state.replica.reopen_count() == self.reopen_count);
+        let local = partition?.local_log(epoch)?;
+        let action = manager.next_action(self.remote.io.now(), &local);
+        Some((action, manager.announced(&local)))
+    }
+
+    /// An idle leader checks its manifest only while a follower may be waiting for it.
+    async fn is_manifest_replaced(&self) -> bool {
+        let is_awaited = self.partition.query(|it| {
+            Ok(it.manifest().is_some() && it.replication().replicas().iter().any(|it| !it.counts))
+        });
+        let name = names::in_partition(self.key, names::MANIFEST);
+        is_awaited == Ok(true)
+            && self
+                .remote
+                .store
+                .get(&name)
+                .await
+                .is_ok_and(|it| it.map(|it| it.1) != self.version)
+    }
+
+    async fn raise_epoch(&mut self, from: i32, to: i32) {
+        let _ = self
+            .cluster
+            .record(Change::RaiseEpoch(self.key, from, to))
+            .await;
+        self.back_off().await;
+    }
+
+    fn advance(&self, epoch: i32, from: i64, to: i64) {
+        tracing::warn!(
+            partition = %self.partition.name(), from, to,
+            "tiered storage has later records than this leader; the log continues after them"
+        );
+        self.send(RemoteInput::Advance { epoch, from, to });
+        self.remote.wakeup.notify_one();
+    }
+
+    fn publish(&mut self, manifest: &Arc<Manifest>, is_first: bool) {
+        self.send(RemoteInput::Committed(Arc::clone(manifest)));
+        let partition = self.partition.name();
+        if let Some((_, true)) = self.stop.take() {
+            tracing::info!(%partition, "tiering has resumed");
+        }
+        if is_first && let Ok(Some(gap)) = self.partition.query(|it| Ok(it.remote_gaps().next())) {
+            tracing::error!(
+                %partition, from = gap.start, to = gap.end,
+                "tiered storage lacks records, and consumers get an error there: restore the objects, or delete the records up to the gap's end"
+            );
+        }
+    }
+
+    /// Reports that tiering has stopped, and waits until the next check.
+    async fn pause(&mut self, stop: Stop, input: RemoteInput) {
+        let previous = self.stop.filter(|it| it.0 == stop);
+        // A leader may see its successor's manifest before it learns of the election.
+        let is_certain = stop != Stop::OtherCopy || previous.is_some();
+        self.stop = Some((stop, is_certain));
+        if !is_certain {
+            return self.remote.io.sleep(STOPPED_INTERVAL_MIN).await;
+        }
+        if previous != self.stop {
+            tracing::error!(partition = %self.partition.name(), "tiering has stopped: {stop}");
+        }
+        let directory = names::partition_directory(self.key);
+        self.remote
+            .store
+            .report(Operation::Load, &directory, io::Error::other(stop));
+        self.send(input);
+        self.remote.io.sleep(STOPPED_INTERVAL_MIN).await;
+        self.wait(&mut None).await;
     }
 
     fn start_uploads(&self, uploads: Vec<Upload>) -> Aborting<Vec<RemoteSegment>> {
@@ -251,12 +366,21 @@ impl<I: Io> Job<I> {
     async fn perform(&mut self, action: Action) -> io::Result<Input> {
         let (store, directory) = (&self.remote.store, names::partition_directory(self.key));
         Ok(match action {
-            Action::Load => Input::Loaded(self.load().await?),
-            Action::Commit(manifest) => {
+            Action::Load => Input::Found(Box::new(self.load().await?)),
+            Action::Record(entry) => {
                 store.probe(self.partition.hosted.node_id).await?;
-                if self.version.is_none() {
-                    (self.mark_topic)(self.key.0).await?;
+                if self.claim.is_none() {
+                    self.claim = self.cluster.access(Intent::Write).await?.claim();
                 }
+                let claim = self.claim.ok_or(io::ErrorKind::PermissionDenied)?;
+                self.cluster
+                    .record(Change::Entry(self.key, claim, entry))
+                    .await?;
+                Input::Recorded
+            }
+            Action::Inspect(inspection) => Input::Inspected(self.inspect(*inspection).await?),
+            Action::Commit(manifest) => {
+                self.check_owner().await?;
                 let name = names::in_partition(self.key, names::MANIFEST);
                 self.version = store
                     .put_if(&name, manifest.encode(), self.version.as_ref())
@@ -265,24 +389,67 @@ impl<I: Io> Job<I> {
                     .as_ref()
                     .map_or(Input::Failed, |_| Input::Committed)
             }
-            Action::Delete(names) => store
-                .delete_all(&directory, &names)
-                .await
-                .map(|()| Input::Deleted)?,
+            Action::Delete(names) => {
+                self.check_owner().await?;
+                store.delete_all(&directory, &names).await?;
+                Input::Deleted
+            }
             Action::List => Input::Listed(store.list(&directory).await?),
             _ => Input::Failed,
         })
     }
 
-    async fn load(&mut self) -> io::Result<Option<Manifest>> {
+    /// Another cluster may have taken the store over, or another store may have been mounted.
+    async fn check_owner(&self) -> io::Result<()> {
+        let claim = self.cluster.access(Intent::Read).await?.claim();
+        claim
+            .map(drop)
+            .ok_or_else(|| io::ErrorKind::PermissionDenied.into())
+    }
+
+    async fn inspect(&self, mut inspection: Inspection) -> io::Result<Option<Inspected>> {
+        let (remote, object) = (
+            &self.remote,
+            names::in_partition(self.key, &inspection.name()),
+        );
+        tracing::warn!(partition = %self.partition.name(), object, "the manifest is missing or outdated; reading an object that it lacks");
+        loop {
+            let bytes = match remote.store.get_range(&object, inspection.range()).await {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+                read => read?,
+            };
+            remote
+                .throttle(
+                    &remote.fetch_throttle,
+                    |it| it.fetch_bytes_per_second,
+                    bytes.len() as u64,
+                )
+                .await;
+            if !inspection.supply(bytes) {
+                return Ok(inspection.finish(remote.io.now().wall));
+            }
+        }
+    }
+
+    async fn load(&mut self) -> io::Result<Found> {
         let (store, name) = (
             &self.remote.store,
             names::in_partition(self.key, names::MANIFEST),
         );
+        let access = self.cluster.access(Intent::Read).await?;
         let (bytes, version) = store.get(&name).await?.unzip();
-        self.version = version;
+        (self.version, self.claim) = (version, access.claim());
         let manifest = bytes.as_ref().map(Manifest::decode).transpose();
-        manifest.map_err(|corrupt| store.report(Operation::Load, &name, io::Error::other(corrupt)))
+        let manifest = manifest.map_err(|corrupt| {
+            let why = format!("{corrupt}; restore the manifest, or delete it to have it rebuilt");
+            store.report(Operation::Load, &name, io::Error::other(why))
+        })?;
+        let entry = self.cluster.entry(self.key);
+        Ok(Found {
+            access,
+            manifest,
+            entry,
+        })
     }
 
     /// Where an empty follower starts, and the producer state there. `None` means to try again.
@@ -295,7 +462,7 @@ impl<I: Io> Job<I> {
         // An earlier leader's manifest may have records that this leader lacks.
         let loaded = self.load().await.ok()?;
         let store = &self.remote.store;
-        let Some(manifest) = loaded.filter(|it| it.leader_epoch() >= epoch) else {
+        let Some((manifest, start_max)) = loaded.for_follower(epoch) else {
             if is_overdue {
                 let why = io::Error::other("the leader has not written its manifest to this store");
                 store.report(
@@ -306,6 +473,9 @@ impl<I: Io> Job<I> {
             }
             return None;
         };
+        if offset > start_max {
+            return Some((start_max, None));
+        }
         let Some(mut segment) = manifest.restart_point(offset) else {
             return Some((offset, None));
         };

@@ -24,7 +24,11 @@ pub(super) async fn upload_all<I: Io>(
     uploads: Vec<Upload>,
 ) -> Vec<RemoteSegment> {
     let upload = |upload| async move {
-        let _slot = remote.uploads.acquire(remote.settings().uploads_max).await;
+        let limit = remote
+            .store
+            .pace()
+            .concurrency(remote.settings().uploads_max);
+        let _slot = remote.uploads.acquire(limit).await;
         let job = Job {
             remote: Arc::clone(remote),
             partition: partition.clone(),

@@ -51,6 +51,7 @@ impl Harness {
             K::RestoreVolume => self.restore_volume(&fault).await,
             K::AbsentVolume => self.unmount_volume(&fault).await,
             K::CloneNode => self.clone_node(&fault).await,
+            K::WrongStore | K::RestoreManifest | K::CloneCluster => self.misuse_store(&fault).await,
             K::Reconfigure => self.reconfigure(&fault).await,
             K::Reset => self.reset(&fault),
             K::HalfOpen => self.half_open(&fault),

@@ -1,10 +1,13 @@
-//! Faults of a node's requests to the object store.
+//! Faults of a node's requests to the object store, and an operator's mistakes with it.
 
 use std::time::Duration;
+
+use ottla_core::log::remote::names;
 
 use super::Harness;
 use crate::{
     event::EventKind,
+    random::SimRandom,
     scenario::{Fault, FaultKind},
     store::StoreFault,
 };
@@ -29,5 +32,70 @@ impl Harness {
             .await;
         let what = EventKind::Fault(format!("{} ends", fault.fault));
         self.world().recorder().record(node, what);
+    }
+
+    pub(super) async fn misuse_store(&self, fault: &Fault) {
+        let (clock, bucket) = (self.world().clock(), self.world().bucket());
+        let mut random = self
+            .world()
+            .random(&format!("{} at {}", fault.fault, clock.now()));
+        let mut manifests = Vec::from_iter(bucket.current().objects().clone());
+        manifests.retain(|(name, _)| name.ends_with(names::MANIFEST));
+        match fault.fault {
+            // Until its first write, any store is the cluster's.
+            _ if manifests.is_empty() => {
+                let what = EventKind::Fault(format!("{} finds an empty store", fault.fault));
+                self.world()
+                    .recorder()
+                    .record(self.node(&fault.node).id(), what);
+            }
+            FaultKind::WrongStore => {
+                self.restart_with_store(fault, true).await;
+                clock.sleep(fault.lasts.0).await;
+                self.restart_with_store(fault, false).await;
+            }
+            FaultKind::RestoreManifest => {
+                let (name, contents) = manifests.swap_remove(random.index(manifests.len()));
+                clock.sleep(fault.lasts.0).await;
+                self.record_fault(fault, &name);
+                bucket.restore(&name, random.chance(2, 3).then_some(contents));
+            }
+            _ => self.clone_cluster(fault, &mut random).await,
+        }
+    }
+
+    async fn restart_with_store(&self, fault: &Fault, is_wrong: bool) {
+        let server = self.server(&fault.node);
+        let _down = server.lifecycle_lock().lock().await;
+        self.record_fault(fault, if is_wrong { "begins" } else { "ends" });
+        self.stop_server(server).await;
+        self.world()
+            .bucket()
+            .misconfigure(server.node().id(), is_wrong);
+        server.start();
+    }
+
+    async fn clone_cluster(&self, fault: &Fault, random: &mut SimRandom) {
+        let (clock, bucket) = (self.world().clock(), self.world().bucket());
+        let (clone, tokens) = (self.server(&fault.node).copy(), bucket.owner_writes());
+        clock.sleep(fault.lasts.0).await;
+        // A snapshot of the device is recognised only by a token that it has never heard of.
+        let is_snapshot = bucket.owner_writes() > tokens + 1 && random.chance(2, 3);
+        if !is_snapshot {
+            let mut volume = clone.node().disk().snapshot();
+            volume.copy_files();
+            clone.node().disk().restore(volume);
+        }
+        self.record_fault(
+            fault,
+            if is_snapshot {
+                "from a snapshot"
+            } else {
+                "from a backup"
+            },
+        );
+        clone.start();
+        clock.sleep(fault.lasts.0).await;
+        clone.kill();
     }
 }

@@ -1,0 +1,224 @@
+//! Whether a store belongs to this cluster.
+//!
+//! The metadata and the store's `owner` object hold the same random token. The cluster replaces it
+//! regularly, and announces each new one in the metadata first. An older copy of either side then
+//! no longer matches the other.
+//!
+//! | claim | the store's owner | [`Step`] |
+//! | --- | --- | --- |
+//! | none, or nothing is tiered | none | `Unclaimed`; for a write, announce a token |
+//! | a take-over is requested | any | announce a token, in a new generation |
+//! | any | released by `ottla tiered copy` | the same |
+//! | in a copied cluster | any other | `Refused` |
+//! | announced | the previous token | write the new one |
+//! | announced | the new token | record it as held |
+//! | held | that token | `Owned`; for a renewal, announce a token |
+//! | otherwise | | `Refused` |
+
+use alloc::{format, vec::Vec};
+
+use bytes::Bytes;
+
+use super::{Stop, format::words, ledger::Ledger};
+
+const RELEASED: i64 = 0;
+const ABSENT: i64 = -1;
+const DAMAGED: i64 = -2;
+
+/// The writer of a token chooses these bits. If two brokers write to different stores, only one of
+/// the stores is therefore recorded.
+const WRITER_BITS: i64 = (1 << 24) - 1;
+
+/// The contents of the `owner` object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Owner {
+    store: i64,
+    token: i64,
+}
+
+impl Owner {
+    /// The owner of a copy of this store, which the first related cluster takes over.
+    #[must_use]
+    pub fn released(self) -> Self {
+        let token = RELEASED;
+        Self { token, ..self }
+    }
+
+    /// A line with a format version, the store's id, the token and a checksum.
+    #[must_use]
+    pub fn encode(self) -> Bytes {
+        let text = words::join(&[self.store, self.token]);
+        format!("{text} {}\n", crc32fast::hash(text.as_bytes())).into()
+    }
+
+    /// A damaged object matches no claim.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Self {
+        let numbers = str::from_utf8(bytes).ok().and_then(words::split);
+        match numbers.as_deref() {
+            Some(&[store, token, _]) if (Self { store, token }).encode() == bytes => {
+                Self { store, token }
+            }
+            _ => Self {
+                store: DAMAGED,
+                token: DAMAGED,
+            },
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Phase {
+    #[default]
+    Held,
+    Announced,
+    TakeOverRequested,
+}
+
+/// The cluster's record of its store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Claim {
+    /// Counts the changes of this record.
+    pub(super) version: i64,
+    pub(super) store: i64,
+    /// Counts the take-overs.
+    pub(super) generation: i64,
+    /// Whether the last take-over has accepted the loss of objects.
+    pub(super) accepts_loss: bool,
+    pub(super) phase: Phase,
+    pub(super) previous: i64,
+    pub(super) token: i64,
+}
+
+impl Claim {
+    /// Counts the take-overs.
+    #[must_use]
+    pub fn generation(&self) -> i64 {
+        self.generation
+    }
+
+    /// Whether the operator waits for a broker to take the store over.
+    #[must_use]
+    pub fn is_take_over_requested(&self) -> bool {
+        self.phase == Phase::TakeOverRequested
+    }
+
+    pub(super) fn numbers(&self) -> Vec<i64> {
+        Vec::from([
+            self.version,
+            self.store,
+            self.generation,
+            self.accepts_loss.into(),
+            self.phase as i64,
+            self.previous,
+            self.token,
+        ])
+    }
+
+    pub(super) fn parse(numbers: &[i64]) -> Option<Self> {
+        let [version, store, generation, loss, phase, previous, token] = numbers.try_into().ok()?;
+        let phases = [Phase::Held, Phase::Announced, Phase::TakeOverRequested];
+        Some(Self {
+            version,
+            store,
+            generation,
+            accepts_loss: loss != 0,
+            phase: phases.into_iter().find(|it| *it as i64 == phase)?,
+            previous,
+            token,
+        })
+    }
+}
+
+/// Why a broker examines the store's owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Intent {
+    /// It claims no empty store.
+    Read,
+    /// It is about to write.
+    Write,
+    /// It replaces the token.
+    Renew,
+}
+
+/// What this cluster may do with a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// Everything.
+    Owned(Claim),
+    /// It may claim it.
+    Unclaimed,
+    /// It changes nothing there.
+    Refused(Stop),
+}
+
+impl Access {
+    /// The claim, if the cluster owns the store.
+    #[must_use]
+    pub fn claim(self) -> Option<Claim> {
+        match self {
+            Self::Owned(claim) => Some(claim),
+            _ => None,
+        }
+    }
+}
+
+/// The broker's next action. After a write it reads the owner and decides again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Nothing is left to do.
+    Done(Access),
+    /// Send this to the controller.
+    Record(Claim),
+    /// Replace the `owner` object if it is unchanged.
+    Write(Owner),
+}
+
+/// Applies the module's table. `ledger` must be read after `owner`.
+#[must_use]
+pub fn decide(ledger: Ledger<'_>, owner: Option<Owner>, intent: Intent, random: u64) -> Step {
+    let (mut claim, seen) = (ledger.claim(), owner.map_or(ABSENT, |it| it.token));
+    let random = (random >> 1 | 1 << 62).cast_signed();
+    let is_related = owner.is_some_and(|it| it.store == claim.store);
+    let is_announced = claim.phase == Phase::Announced && !ledger.is_copied();
+    let is_requested = claim.phase == Phase::TakeOverRequested;
+    if is_announced && seen == claim.previous {
+        let (store, token) = (claim.store, claim.token | random & WRITER_BITS);
+        return Step::Write(Owner { store, token });
+    } else if is_announced && seen & !WRITER_BITS == claim.token {
+        (claim.version, claim.phase, claim.token) = (claim.version + 1, Phase::Held, seen);
+        return Step::Record(claim);
+    } else if is_requested || is_related && seen == RELEASED {
+        claim.generation += 1;
+        claim.accepts_loss &= is_requested;
+    } else if owner.is_none() && !ledger.has_logs() {
+        if intent != Intent::Write {
+            return Step::Done(Access::Unclaimed);
+        }
+        claim = Claim {
+            version: claim.version,
+            ..Claim::default()
+        };
+    } else if !is_related || ledger.is_copied() || seen != claim.token {
+        return Step::Done(Access::Refused(match seen {
+            ABSENT | DAMAGED => Stop::WrongStore,
+            _ if !is_related => Stop::OtherCluster,
+            _ if ledger.is_copied() => Stop::CopiedCluster,
+            _ => Stop::OtherCopy,
+        }));
+    } else if intent != Intent::Renew {
+        return Step::Done(Access::Owned(claim));
+    }
+    Step::Record(Claim {
+        version: claim.version + 1,
+        store: if claim.store == 0 {
+            random
+        } else {
+            claim.store
+        },
+        phase: Phase::Announced,
+        previous: seen,
+        token: random & !WRITER_BITS,
+        ..claim
+    })
+}

@@ -1,0 +1,81 @@
+//! The cluster's own record of a partition's remote log, against which it checks the manifest.
+
+use alloc::vec::Vec;
+
+/// The offset of the truncation that disabling tiered storage asks for.
+pub(super) const EVERYTHING: i64 = -1;
+
+/// Further truncations are merged, which only makes fewer objects adoptable.
+const TRUNCATIONS_MAX: usize = 32;
+
+/// One partition in the [ledger](super::ledger). A leader records its session before it writes to
+/// the store, and each new range before it deletes anything because of it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Entry {
+    /// Counts the changes of this record. 0 means that there is none.
+    pub(super) version: i64,
+    /// The claim's generation.
+    pub(super) generation: i64,
+    /// How often tiered storage had been disabled for the topic.
+    pub(super) period: i64,
+    pub(super) leader_epoch: i32,
+    /// The first and the last session.
+    pub(super) sessions: (u32, u32),
+    pub(super) log_start: i64,
+    pub(super) end: i64,
+    /// The leader's local log start offset at the start of the session.
+    pub(super) local_start: i64,
+    /// Sessions that truncated the remote log, with the offsets. Both ascend.
+    pub(super) truncations: Vec<(u32, i64)>,
+}
+
+impl Entry {
+    /// The offset from which the records that `session` knew are no longer part of the log.
+    pub(super) fn valid_end(&self, session: u32) -> i64 {
+        let later = self.truncations.iter().find(|it| it.0 > session);
+        later.map_or(i64::MAX, |it| it.1)
+    }
+
+    /// Records that the last session truncates the log.
+    pub(super) fn truncate(&mut self, offset: i64) {
+        self.truncations.retain(|it| it.1 < offset);
+        self.truncations.push((self.sessions.1, offset));
+        if self.truncations.len() > TRUNCATIONS_MAX {
+            self.truncations[1].0 = self.truncations.remove(2).0;
+        }
+    }
+
+    pub(super) fn numbers(&self) -> Vec<i64> {
+        let mut numbers = Vec::from([
+            self.version,
+            self.generation,
+            self.period,
+            self.leader_epoch.into(),
+            self.sessions.0.into(),
+            self.sessions.1.into(),
+            self.log_start,
+            self.end,
+            self.local_start,
+        ]);
+        numbers.extend(self.truncations.iter().flat_map(|it| [it.0.into(), it.1]));
+        numbers
+    }
+
+    pub(super) fn parse(numbers: &[i64]) -> Option<Self> {
+        let (&[version, generation, period, epoch], rest) = numbers.split_first_chunk()?;
+        let (&[first, last, log_start, end, local_start], rest) = rest.split_first_chunk()?;
+        let truncations = rest.as_chunks().0.iter().take(TRUNCATIONS_MAX);
+        let truncations = truncations.map(|&[session, at]| Some((session.try_into().ok()?, at)));
+        Some(Self {
+            version,
+            generation,
+            period,
+            leader_epoch: epoch.try_into().ok()?,
+            sessions: (first.try_into().ok()?, last.try_into().ok()?),
+            log_start,
+            end,
+            local_start,
+            truncations: truncations.collect::<Option<_>>()?,
+        })
+    }
+}

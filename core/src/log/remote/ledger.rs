@@ -1,0 +1,132 @@
+//! The replicated state of tiered storage.
+//!
+//! It is the dynamic configuration of a broker id that cannot exist. Kafka and earlier releases
+//! load such records and do not act on them, and no client can name that broker.
+//!
+//! | key after `ottla.tiering.` | value: a format version, then numbers |
+//! | --- | --- |
+//! | `claim` | the [`Claim`] |
+//! | `log.TOPIC_ID.PARTITION` | an [`Entry`]. It outlives its topic until the objects are deleted |
+//! | `period.TOPIC_ID` | how often tiered storage was disabled, if it was ever switched |
+//! | `disk.NODE_ID` | a controller's directory id, and the identity of its files |
+//! | `copied` | present while no controller is known to run on its original files |
+
+use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
+
+use ottla_wire::{Str, Uuid};
+
+use super::{Entry, PartitionKey, RemoteConfig, RemoteMode, claim::Claim, format::words};
+use crate::{
+    config::Entries,
+    metadata::{ConfigResource, MetadataImage, ResourceType},
+};
+
+/// The broker id, after KIP-405.
+const BROKER: &str = "-405";
+
+/// The start of every key. No value is a secret.
+pub const PREFIX: &str = "ottla.tiering.";
+
+/// Setting this key for all brokers requests a take-over. It is not stored.
+pub const TAKE_OVER: &str = "ottla.tiering.take.over";
+
+/// The value of [`TAKE_OVER`] that also accepts the loss of objects. The other one is `true`.
+pub const ACCEPT_LOSS: &str = "accept-loss";
+
+pub(super) const CLAIM: &str = "ottla.tiering.claim";
+pub(super) const COPIED: &str = "ottla.tiering.copied";
+pub(super) const DISK: &str = "ottla.tiering.disk.";
+pub(super) const LOG: &str = "ottla.tiering.log.";
+pub(super) const PERIOD: &str = "ottla.tiering.period.";
+
+/// The resource whose configuration is the ledger.
+pub(super) fn resource() -> ConfigResource {
+    ConfigResource {
+        kind: ResourceType::Broker,
+        name: Str::from_static(BROKER),
+    }
+}
+
+pub(super) fn log_key((topic, partition): PartitionKey) -> String {
+    format!("{LOG}{topic}.{partition}")
+}
+
+/// The ledger in an image.
+#[derive(Clone, Copy, Debug)]
+pub struct Ledger<'a> {
+    pub(super) image: &'a MetadataImage,
+    pub(super) values: &'a Entries,
+}
+
+impl<'a> Ledger<'a> {
+    /// Reads the ledger of `image`.
+    #[must_use]
+    pub fn of(image: &'a MetadataImage) -> Self {
+        let values = image.configs(&resource());
+        Self { image, values }
+    }
+
+    pub(super) fn numbers(self, key: &str) -> Option<Vec<i64>> {
+        words::split(self.values.get(key)?)
+    }
+
+    pub(super) fn keys(self, prefix: &str) -> impl Iterator<Item = &'a String> {
+        let later = self.values.range(String::from(prefix)..).map(|it| it.0);
+        later.take_while(move |key| key.starts_with(prefix))
+    }
+
+    /// The default if the cluster has never claimed a store.
+    #[must_use]
+    pub fn claim(self) -> Claim {
+        let claim = self.numbers(CLAIM).and_then(|it| Claim::parse(&it));
+        claim.unwrap_or_default()
+    }
+
+    /// The default if no leader has recorded the partition.
+    #[must_use]
+    pub fn entry(self, partition: PartitionKey) -> Entry {
+        let numbers = self.numbers(&log_key(partition));
+        numbers.and_then(|it| Entry::parse(&it)).unwrap_or_default()
+    }
+
+    pub(super) fn period(self, topic: Uuid) -> Option<i64> {
+        self.numbers(&format!("{PERIOD}{topic}"))?.pop()
+    }
+
+    /// Whether the cluster runs on copies of its files.
+    #[must_use]
+    pub fn is_copied(self) -> bool {
+        self.values.contains_key(COPIED)
+    }
+
+    /// Whether the store may have objects of this cluster.
+    #[must_use]
+    pub fn has_logs(self) -> bool {
+        self.keys(LOG).next().is_some()
+    }
+
+    /// The topics that this cluster has tiered, and then deleted.
+    #[must_use]
+    pub fn deleted_topics(self) -> BTreeSet<Uuid> {
+        let keys = self.keys(LOG).chain(self.keys(PERIOD));
+        let topics = keys.filter_map(|key| key.split('.').nth(3)?.parse().ok());
+        topics
+            .filter(|topic| self.image.topic_by_id(*topic).is_none())
+            .collect()
+    }
+
+    /// Completes a partition's settings. Remote records are deleted after tiered storage was
+    /// disabled, whatever has happened to the topic's keys since.
+    pub(crate) fn configure(self, partition: PartitionKey, config: &mut RemoteConfig) {
+        if self.values.is_empty() {
+            return;
+        }
+        config.period = self.period(partition.0);
+        if config.mode == RemoteMode::Disabled && config.period.is_some() {
+            config.mode = RemoteMode::Deleting;
+        }
+        let entry = config.is_readable().then(|| self.entry(partition));
+        let entry = entry.filter(|it| it.period == config.period());
+        config.uploaded_end = entry.map_or(0, |it| it.end);
+    }
+}

@@ -1,0 +1,299 @@
+//! How a leader starts its session: it compares the manifest with the ledger and with its own log.
+//!
+//! | finding | without a take-over | with one |
+//! | --- | --- | --- |
+//! | the cluster does not own the store | stop | |
+//! | the manifest has a session that the ledger lacks, or a later leader epoch | stop | raise the leader epoch, and continue |
+//! | tiered storage was disabled since | give up all remote records | the same |
+//! | the manifest is missing or outdated | adopt the objects that it lacks | the same |
+//! | uploaded records are in no object | stop | with `--accept-loss`, continue with a gap |
+//! | the leader's log is a prefix of the remote one | continue after the remote records | the same |
+//! | the leader has other records than the store | stop, except after an unclean election | truncate the remote log |
+
+use alloc::{string::String, sync::Arc, vec::Vec};
+use core::ops::Range;
+
+use super::{
+    Entry, Inspected, LocalLog, Manifest, RemoteMode, SegmentId, Stop, claim::Access,
+    entry::EVERYTHING, names,
+};
+use crate::marks;
+
+/// What a replica has read about its partition.
+#[derive(Clone, Debug)]
+pub struct Found {
+    /// What the cluster may do with the store.
+    pub access: Access,
+    /// The manifest in the store.
+    pub manifest: Option<Manifest>,
+    /// The entry in the ledger, read after the manifest.
+    pub entry: Entry,
+}
+
+impl Found {
+    /// For a follower in `epoch`: the leader's manifest, and the highest offset at which its log
+    /// may start without a gap. `None` until the leader has committed one to this store.
+    #[must_use]
+    pub fn for_follower(&self, epoch: i32) -> Option<(&Manifest, i64)> {
+        let manifest = self.manifest.as_ref();
+        let manifest = manifest.filter(|it| it.leader_epoch >= epoch)?;
+        if !manifest.has_recorded_session() {
+            return Some((manifest, i64::MAX));
+        }
+        let is_current = manifest.sessions == self.entry.sessions
+            && manifest.end() >= self.entry.end
+            && matches!(self.access, Access::Owned(_));
+        is_current.then(|| (manifest, manifest.end().max(self.entry.local_start)))
+    }
+}
+
+/// The result of the comparison.
+pub(super) enum Verdict {
+    /// The remote records that the leader may serve meanwhile, if they are known.
+    Stop(Stop, Option<Arc<Manifest>>),
+    RaiseEpoch(i32),
+    /// Record the entry, and then commit the manifest.
+    Start(Entry, Manifest),
+}
+
+/// A comparison in progress.
+#[derive(Debug)]
+pub(super) struct Start {
+    access: Access,
+    entry: Entry,
+    manifest: Manifest,
+    leader_epoch: i32,
+    is_foreign: bool,
+    is_disabled: bool,
+    /// Whether the entry describes this manifest. Release cb0bf6a7 recorded none.
+    is_recorded: bool,
+    /// Neither the ledger nor the store knows a log that has already left the disk.
+    is_unknown: bool,
+    /// The log start offset, if it does not come from the manifest's writer.
+    own_start: i64,
+    /// The offsets that were uploaded, and that the manifest lacks.
+    expected: Range<i64>,
+    /// The store needs the records below this offset.
+    needed_end: i64,
+    gaps: Vec<Range<i64>>,
+    /// The objects that may fill a gap, newest last. `None` before the listing.
+    candidates: Option<Vec<(SegmentId, i64)>>,
+}
+
+impl Start {
+    pub(super) fn new(found: Found, local: &LocalLog<'_>, leader_epoch: i32, random: u64) -> Self {
+        let (log, mut entry, is_absent) = (local.log, found.entry, found.manifest.is_none());
+        let mut manifest = found.manifest.unwrap_or_else(|| match entry.version {
+            0 if local.period.is_some() => Manifest::new(log.log_start(), (random >> 33) as u32),
+            0 => Manifest::new(0, (random >> 33) as u32),
+            _ => Manifest::new(entry.log_start, entry.sessions.0),
+        });
+        manifest.period = local.period.unwrap_or(0);
+        let is_recorded = entry.version > 0 && entry.sessions.0 == manifest.sessions.0;
+        let is_foreign = manifest.has_recorded_session()
+            && !(is_recorded && manifest.sessions.1 <= entry.sessions.1);
+        // A leader of release cb0bf6a7 has handled the change of the period by itself.
+        let is_later = !is_recorded || manifest.sessions.1 > entry.sessions.1;
+        let is_disabled = local.mode == RemoteMode::Deleting
+            || entry.period != manifest.period && (is_foreign || !is_later);
+        if !is_recorded {
+            entry = Entry {
+                version: entry.version,
+                generation: entry.generation,
+                leader_epoch: -1,
+                sessions: manifest.sessions,
+                end: if is_absent { log.log_start() } else { 0 },
+                ..Entry::default()
+            };
+        }
+        let (valid_end, log_start) = match is_disabled {
+            true => (EVERYTHING, log.log_start()),
+            false => (entry.valid_end(manifest.sessions.1), entry.log_start),
+        };
+        manifest.truncate(valid_end);
+        let stored_start = manifest.log_start;
+        manifest.advance_log_start(log_start);
+        if !matches!(found.access, Access::Refused(_)) && !is_foreign {
+            manifest.advance_log_start(local.delete_before);
+        }
+        let lacks_tail = log.log_end() < entry.end && !is_disabled;
+        let needed_end = if lacks_tail {
+            entry.end
+        } else {
+            log.log_start()
+        };
+        Self {
+            access: found.access,
+            leader_epoch,
+            is_foreign,
+            is_disabled,
+            is_recorded,
+            is_unknown: is_absent && !is_recorded,
+            own_start: match is_absent || manifest.log_start > stored_start {
+                true => manifest.log_start.min(log.log_end()),
+                false => 0,
+            },
+            expected: manifest.end()..entry.end,
+            needed_end,
+            gaps: manifest.gaps(needed_end).collect(),
+            candidates: None,
+            entry,
+            manifest,
+        }
+    }
+
+    fn is_take_over(&self) -> bool {
+        matches!(self.access, Access::Owned(claim) if claim.generation > self.entry.generation)
+    }
+
+    fn refusal(&self) -> Option<Stop> {
+        let is_ahead = self.is_foreign || self.manifest.leader_epoch > self.leader_epoch;
+        match self.access {
+            Access::Refused(stop) => Some(stop),
+            _ => (is_ahead && !self.is_take_over()).then_some(Stop::OtherCopy),
+        }
+    }
+
+    pub(super) fn needs_listing(&self) -> bool {
+        self.candidates.is_none() && !self.gaps.is_empty() && self.refusal().is_none()
+    }
+
+    pub(super) fn on_listed(&mut self, names: &[String]) {
+        let objects = names.iter().filter_map(|it| names::parse_segment(it));
+        let mut objects: Vec<_> = objects.map(|(start, id)| (id, start)).collect();
+        objects.sort_unstable();
+        if let Some((id, _)) = objects.first().filter(|_| self.is_unknown) {
+            let log_start = objects.iter().map(|it| it.1).min().unwrap_or(0);
+            self.manifest
+                .advance_log_start(log_start.min(self.needed_end));
+            self.manifest.sessions = (id.session, id.session);
+            self.entry.sessions = self.manifest.sessions;
+            self.gaps = self.manifest.gaps(self.needed_end).collect();
+        }
+        let (first, last) = self.entry.sessions;
+        objects.retain(|(id, _)| id.session >= first && (id.session <= last || !self.is_recorded));
+        // The new session must not use the name of any of them.
+        self.entry.sessions.1 = objects.last().map_or(last, |it| it.0.session.max(last));
+        objects.retain(|(id, start)| {
+            *start < self.entry.valid_end(id.session) && !self.manifest.contains(*start, *id)
+        });
+        self.candidates = Some(objects);
+    }
+
+    fn gap_at(&self, start: i64) -> Option<Range<i64>> {
+        let offset = start.max(self.manifest.log_start);
+        self.gaps.iter().find(|it| it.contains(&offset)).cloned()
+    }
+
+    /// The next object to inspect. A later session has continued where the log really ended, so
+    /// its objects come first.
+    pub(super) fn next_candidate(&mut self) -> Option<(SegmentId, i64)> {
+        loop {
+            let candidate = self.candidates.as_mut()?.pop()?;
+            if self.gap_at(candidate.1).is_some() {
+                return Some(candidate);
+            }
+        }
+    }
+
+    pub(super) fn adopt(&mut self, (segment, epochs): &Inspected) {
+        let valid_end = self.entry.valid_end(segment.id.session);
+        let gap = self.gap_at(segment.start);
+        if gap.is_some_and(|it| it.start < segment.end.min(valid_end)) {
+            self.manifest.insert(*segment, epochs, valid_end);
+            self.gaps = self.manifest.gaps(self.needed_end).collect();
+        }
+    }
+
+    /// The first uploaded records that no object has, unless the operator has accepted that.
+    fn missing(&self) -> Option<Stop> {
+        let accepts_loss = matches!(self.access, Access::Owned(claim) if claim.accepts_loss);
+        let Range { start, end } = self.expected;
+        let mut gaps = self.gaps.iter();
+        let gap = gaps.find(|it| it.start.max(start) < it.end.min(end))?;
+        (!(accepts_loss && self.is_take_over())).then_some(Stop::Missing(gap.start, gap.end))
+    }
+
+    fn stop(mut self, stop: Stop, end: i64) -> Verdict {
+        let mut segments = self.manifest.segments.iter().filter(|_| self.is_foreign);
+        let foreign = segments.find(|it| it.id.session > self.entry.sessions.1);
+        let end = foreign.map_or(end, |it| it.start.min(end));
+        self.manifest.truncate(end);
+        self.manifest.leader_epoch = self.leader_epoch;
+        let is_wrong_store = matches!(stop, Stop::WrongStore | Stop::OtherCluster)
+            || self.is_unknown && self.manifest.segments.is_empty();
+        Verdict::Stop(stop, (!is_wrong_store).then(|| Arc::new(self.manifest)))
+    }
+
+    pub(super) fn finish(mut self, local: &LocalLog<'_>) -> Verdict {
+        let (log, is_take_over) = (local.log, self.is_take_over());
+        let mut shared_end = self.manifest.divergence(log).max(self.own_start);
+        if let Some(stop) = self.refusal().or_else(|| self.missing()) {
+            return self.stop(stop, shared_end.min(log.log_start()));
+        }
+        // Clients may have seen the other copy's epochs.
+        let least_epoch = self
+            .manifest
+            .leader_epoch
+            .saturating_add(self.is_foreign.into());
+        if is_take_over && self.leader_epoch < least_epoch {
+            return Verdict::RaiseEpoch(self.manifest.leader_epoch.saturating_add(1));
+        }
+        if is_take_over {
+            // Two copies of a cluster use the same epochs for different records.
+            let mut epochs = log.epochs().entries().iter();
+            let own = epochs.find(|it| it.epoch > self.entry.leader_epoch);
+            shared_end =
+                shared_end.min(own.map_or(i64::MAX, |it| it.start_offset.max(self.own_start)));
+        }
+        let (manifest, entry) = (&mut self.manifest, &mut self.entry);
+        entry.sessions.1 = entry.sessions.1.max(manifest.sessions.1).saturating_add(1);
+        let is_prefix = shared_end == log.log_end()
+            && shared_end < manifest.end()
+            && self.gaps.iter().all(|it| it.end <= log.log_start());
+        if let Some(last) = manifest.segments.last_mut().filter(|_| is_prefix) {
+            // The markers of its open transactions are lost.
+            last.snapshot_bytes = 0;
+        } else if shared_end < manifest.end() {
+            let epoch = manifest.epochs.epoch_for_offset(manifest.end() - 1);
+            if !is_take_over && !local.consent.accepts_loss_of(epoch) {
+                return self.stop(Stop::Diverged(shared_end), shared_end.min(log.log_start()));
+            }
+            marks::REMOTE_LOG_TRUNCATED.reach();
+            tracing::warn!(
+                offset = shared_end,
+                end = manifest.end(),
+                "truncating the remote log, because the leader has other records; \
+                 the objects stay for ottla.remote.delete.delay.ms"
+            );
+            manifest.truncate(shared_end);
+            entry.truncate(shared_end);
+        }
+        self.begin(log.log_start())
+    }
+
+    fn begin(self, local_start: i64) -> Verdict {
+        let (mut manifest, mut entry) = (self.manifest, self.entry);
+        if self.is_disabled {
+            entry.truncate(EVERYTHING);
+        } else if manifest.segments.is_empty() && manifest.log_start < local_start {
+            // Objects that turn up in between must not pass for expired ones.
+            entry.truncate(manifest.log_start);
+            manifest.advance_log_start(local_start);
+        }
+        if let Access::Owned(claim) = self.access {
+            entry.generation = claim.generation;
+        }
+        (manifest.leader_epoch, manifest.sessions) = (self.leader_epoch, entry.sessions);
+        let entry = Entry {
+            version: entry.version + 1,
+            period: manifest.period,
+            leader_epoch: self.leader_epoch,
+            log_start: manifest.log_start,
+            end: manifest.end(),
+            local_start,
+            ..entry
+        };
+        Verdict::Start(entry, manifest)
+    }
+}

@@ -1,0 +1,47 @@
+//! The states in which a leader changes nothing in the store, and deletes no local record.
+
+/// Why tiering has stopped. The text names the remedy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Stop {
+    /// The store has no valid `owner` object.
+    #[error(
+        "this is not the store that the cluster has written to, or its `owner` object is lost: \
+         check ottla.remote.storage.url, and that the store is mounted. If both are right, run \
+         `ottla tiered take-over`"
+    )]
+    WrongStore,
+    /// An unrelated cluster with the same id owns the store.
+    #[error(
+        "the store belongs to another cluster with the same id: choose another prefix in \
+         ottla.remote.storage.url. If that cluster no longer exists, run `ottla tiered take-over`"
+    )]
+    OtherCluster,
+    /// The controllers run on copied files.
+    #[error(
+        "this cluster was copied or restored, so it only reads the store. If the original no \
+         longer exists, run `ottla tiered take-over`; otherwise give this one its own store with \
+         `ottla tiered copy`"
+    )]
+    CopiedCluster,
+    /// The store's owner or a manifest is from another history of this cluster.
+    #[error(
+        "the store was written by another copy of this cluster, or one of the two was restored. \
+         If no other copy needs the store, run `ottla tiered take-over`; otherwise give this \
+         cluster its own with `ottla tiered copy`"
+    )]
+    OtherCopy,
+    /// The store has other records than the leader from this offset on.
+    #[error(
+        "from offset {0} on, the store has other records than this leader: elect a replica that \
+         has them, or run `ottla tiered take-over` to give them up"
+    )]
+    Diverged(i64),
+    /// The store lacks uploaded records, from the first offset up to the second.
+    #[error(
+        "the store lacks the uploaded records from offset {0} up to {1}: check \
+         ottla.remote.storage.url, and restore their objects. If they are lost, run \
+         `ottla tiered take-over --accept-loss`"
+    )]
+    Missing(i64, i64),
+}

@@ -1,0 +1,379 @@
+//! Copied clusters, wrong stores and restored manifests, with the ledger of a real image.
+
+use alloc::boxed::Box;
+
+use ottla_wire::metadata::MetadataRecord;
+
+use super::*;
+use crate::{
+    log::remote::{
+        Found, Stop,
+        changes::{self, Change},
+        claim::{self, Access, Intent, Owner, Step},
+        ledger::Ledger,
+        topics::tests::image_with_tiered_topic,
+    },
+    metadata::{MetadataDelta, MetadataImage, PartitionImage},
+    random::SplitMix,
+};
+
+const KEY: PartitionKey = (Uuid::from_parts(1, 1), 0);
+
+#[derive(Clone, Default)]
+struct Bucket {
+    owner: Option<Owner>,
+    store: Store,
+}
+
+#[derive(Clone)]
+struct Cluster {
+    image: MetadataImage,
+    random: SplitMix,
+    epoch: i32,
+    period: Option<i64>,
+}
+
+impl Cluster {
+    fn new(seed: u64) -> Self {
+        let mut this = Self {
+            image: image_with_tiered_topic(&[]),
+            random: SplitMix(seed),
+            epoch: 0,
+            period: None,
+        };
+        this.apply(&PartitionImage::held_by(&[1]).to_record(KEY.0, 0, 0).into());
+        this.submit(Change::Disk(1, Uuid::ZERO, 1));
+        this
+    }
+
+    fn apply(&mut self, record: &MetadataRecord) {
+        self.image
+            .replay(record, &mut MetadataDelta::default())
+            .unwrap();
+    }
+
+    fn submit(&mut self, change: Change) -> bool {
+        let fields = [changes::field(core::slice::from_ref(&change))];
+        for record in Ledger::of(&self.image).decide(&fields, 1).unwrap() {
+            self.apply(&record);
+        }
+        Ledger::of(&self.image).outcome(&change) == Some(true)
+    }
+
+    fn take_over(&mut self, accepts_loss: bool) {
+        self.apply(&Ledger::of(&self.image).request_take_over(accepts_loss));
+    }
+
+    fn claim_step(&mut self, owner: &mut Option<Owner>, intent: Intent) -> Option<Access> {
+        match claim::decide(
+            Ledger::of(&self.image),
+            *owner,
+            intent,
+            self.random.next_u64(),
+        ) {
+            Step::Done(access) => return Some(access),
+            Step::Record(claim) => assert!(self.submit(Change::Claim(claim))),
+            Step::Write(new) => *owner = Some(Owner::decode(&new.encode())),
+        }
+        None
+    }
+
+    fn access(&mut self, owner: &mut Option<Owner>) -> Access {
+        (0..5)
+            .find_map(|_| self.claim_step(owner, Intent::Write))
+            .unwrap()
+    }
+
+    /// Runs a new leader for some days. Returns `Wait`, `Stop` or `Advance`.
+    fn lead(&mut self, fixture: &Fixture, bucket: &mut Bucket, days: u64) -> Action {
+        let mut manager =
+            RemoteLogManager::new(self.epoch, self.random.next_u64(), Duration::from_secs(1));
+        let local = LocalLog {
+            log: &fixture.log,
+            mode: RemoteMode::Copying,
+            period: self.period,
+            consent: LossConsent::default(),
+            high_watermark: fixture.log.log_end(),
+            stable_end: fixture.log.log_end(),
+            delete_before: 0,
+        };
+        let mut day = 0;
+        loop {
+            let monotonic = Instant::default().after(Duration::from_hours(24 * day));
+            match manager.next_action(
+                Now {
+                    monotonic,
+                    wall: fixture.now,
+                },
+                &local,
+            ) {
+                Action::Wait if day < days => day += 1,
+                Action::RaiseEpoch(to) => {
+                    self.elect(to);
+                    return self.lead(fixture, bucket, days);
+                }
+                last @ (Action::Wait | Action::Stop(..) | Action::Advance(..)) => return last,
+                action => manager.step(monotonic, self.perform(action, fixture, bucket)),
+            }
+        }
+    }
+
+    fn elect(&mut self, epoch: i32) {
+        self.submit(Change::RaiseEpoch(KEY, self.epoch, epoch));
+        self.epoch = epoch;
+    }
+
+    fn perform(&mut self, action: Action, fixture: &Fixture, bucket: &mut Bucket) -> Input {
+        let (access, store) = (self.access(&mut bucket.owner), &mut bucket.store);
+        match action {
+            Action::Load => Input::Found(Box::new(Found {
+                access,
+                manifest: store.manifest.is_some().then(|| store.manifest()),
+                entry: Ledger::of(&self.image).entry(KEY),
+            })),
+            Action::Record(entry) => {
+                assert!(self.submit(Change::Entry(KEY, access.claim().unwrap(), entry)));
+                Input::Recorded
+            }
+            Action::Commit(manifest) => {
+                store.manifest = Some(manifest.encode());
+                Input::Committed
+            }
+            Action::Upload(all) => {
+                Input::Uploaded(all.iter().map(|it| store.upload(fixture, it)).collect())
+            }
+            Action::Delete(names) => {
+                store.objects.retain(|name, _| !names.contains(name));
+                Input::Deleted
+            }
+            Action::Inspect(mut it) => {
+                assert!(!it.supply(store.objects[&it.name()].clone()));
+                Input::Inspected(it.finish(fixture.now))
+            }
+            _ => Input::Listed(store.objects.keys().cloned().collect()),
+        }
+    }
+}
+
+fn log_of(count: usize) -> Fixture {
+    let mut fixture = Fixture::new(small_config());
+    append(&mut fixture, 0, count);
+    fixture
+}
+
+/// Uploads the sealed segments, and moves the local log start offset to their end.
+fn offload(cluster: &mut Cluster, fixture: &mut Fixture, bucket: &mut Bucket) {
+    assert_eq!(cluster.lead(fixture, bucket, 10), Action::Wait);
+    let end = bucket.store.manifest().end();
+    fixture
+        .log
+        .advance_log_start(end, end, &mut Vec::new())
+        .unwrap();
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    /// Two copies of a cluster and an unrelated one interleave their steps at two stores.
+    #[test]
+    fn store_has_one_owner_after_a_renewal_and_a_cluster_one_store(
+        steps in prop::collection::vec((0..3_usize, 0..2_usize, 0..8_u8), 0..40),
+    ) {
+        let (mut first, mut bucket) = (Cluster::new(1), Bucket::default());
+        first.lead(&log_of(1), &mut bucket, 0);
+        let copy = Cluster { random: SplitMix(2), ..first.clone() };
+        first.claim_step(&mut bucket.owner, Intent::Renew);
+        first.access(&mut bucket.owner);
+        let (mut clusters, mut owners) = ([first, copy, Cluster::new(3)], [bucket.owner, None]);
+        for (cluster, store, choice) in steps {
+            match choice {
+                0 => clusters[cluster].take_over(false),
+                1 | 2 => drop(clusters[cluster].claim_step(&mut owners[store], Intent::Renew)),
+                _ => drop(clusters[cluster].claim_step(&mut owners[store], Intent::Write)),
+            }
+            let owns = |it: &Cluster, owner| {
+                let step = claim::decide(Ledger::of(&it.image), owner, Intent::Read, 0);
+                matches!(step, Step::Done(Access::Owned(_)))
+            };
+            prop_assert!(clusters.iter().filter(|it| owns(it, owners[store])).count() <= 1);
+            prop_assert!(!owners.iter().all(|it| owns(&clusters[cluster], *it)));
+        }
+    }
+
+    #[test]
+    fn restored_manifests_and_wrong_stores_lose_no_record(
+        steps in prop::collection::vec((1..9_usize, 0..4_u8, any::<prop::sample::Index>()), 1..10),
+    ) {
+        let (mut cluster, mut fixture, mut bucket) = (Cluster::new(1), log_of(1), Bucket::default());
+        let mut backups = Vec::from([None]);
+        offload(&mut cluster, &mut fixture, &mut bucket);
+        for (count, mistake, backup) in steps {
+            cluster.elect(cluster.epoch + 1);
+            append(&mut fixture, cluster.epoch, count);
+            backups.push(bucket.store.manifest.clone());
+            match mistake {
+                0 => prop_assert_eq!(cluster.lead(&fixture, &mut Bucket::default(), 0), Action::Stop(Stop::WrongStore, None)),
+                1 | 2 => bucket.store.manifest.clone_from(backup.get(&backups)),
+                _ => {}
+            }
+            offload(&mut cluster, &mut fixture, &mut bucket);
+            let (batches, manifest) = (bucket.store.read_all(), bucket.store.manifest());
+            prop_assert_eq!(&batches, &sealed_batches(&fixture));
+            for it in batches.iter().map(|it| header(it)) {
+                prop_assert_eq!(manifest.epochs().epoch_for_offset(it.base_offset), Some(it.partition_leader_epoch));
+            }
+        }
+    }
+}
+
+#[test]
+fn copied_files_stop_a_cluster_until_a_controller_has_its_original_ones() {
+    let (mut cluster, mut owner) = (Cluster::new(1), None);
+    let owned = cluster.access(&mut owner);
+    for (node, identity, is_copy) in [
+        (2, 1, false),
+        (3, 1, false),
+        (3, 2, false),
+        (1, 2, true),
+        (3, 3, true),
+        (3, 3, true),
+        (2, 1, false),
+        (1, 2, false),
+    ] {
+        cluster.submit(Change::Disk(node, Uuid::ZERO, identity));
+        let expected = if is_copy {
+            Access::Refused(Stop::CopiedCluster)
+        } else {
+            owned
+        };
+        assert_eq!(cluster.access(&mut owner), expected, "{node} {identity}");
+    }
+    assert_eq!(
+        Cluster::new(2).access(&mut owner),
+        Access::Refused(Stop::OtherCluster)
+    );
+    cluster.submit(Change::Disk(1, Uuid::ZERO, 3));
+    assert!(
+        cluster
+            .access(&mut owner.map(Owner::released))
+            .claim()
+            .is_some()
+    );
+}
+
+#[test]
+fn restored_cluster_adopts_later_records_or_keeps_them_for_a_week_after_a_take_over() {
+    let (mut original, mut bucket) = (Cluster::new(1), Bucket::default());
+    original.lead(&log_of(7), &mut bucket, 0);
+    let (mut restored, mut later, mut own) = (original.clone(), log_of(7), log_of(7));
+    restored.random = SplitMix(2);
+    original.elect(1);
+    restored.elect(1);
+    append(&mut later, 1, 20);
+    original.lead(&later, &mut bucket, 0);
+    let (objects, end) = (bucket.store.objects.clone(), bucket.store.manifest().end());
+    let is_kept = |it: &Bucket| {
+        objects
+            .keys()
+            .all(|name| it.store.objects.contains_key(name))
+    };
+    assert!(matches!(
+        restored.lead(&own, &mut bucket, 10),
+        Action::Stop(Stop::OtherCopy, Some(_))
+    ));
+    restored.take_over(false);
+    assert_eq!(
+        restored.clone().lead(&own, &mut bucket.clone(), 0),
+        Action::Advance(7, end)
+    );
+
+    // The same offsets and epoch, but other records.
+    own.now.0 += 1;
+    append(&mut own, 1, 9);
+    assert_eq!(restored.lead(&own, &mut bucket, 6), Action::Wait);
+    assert_eq!(bucket.store.read_all(), sealed_batches(&own));
+    assert!(is_kept(&bucket));
+    assert!(matches!(
+        original.lead(&later, &mut bucket, 10),
+        Action::Stop(Stop::OtherCopy, _)
+    ));
+    offload(&mut restored, &mut own, &mut bucket);
+    assert!(!is_kept(&bucket));
+}
+
+#[test]
+fn lost_object_stops_the_rebuilding_of_a_manifest_until_the_loss_is_accepted() {
+    let (mut cluster, mut fixture, mut bucket) = (Cluster::new(1), log_of(20), Bucket::default());
+    offload(&mut cluster, &mut fixture, &mut bucket);
+    let lost = bucket.store.manifest().segments()[1];
+    let object = bucket.store.objects[&lost.name()].clone();
+    bucket
+        .store
+        .objects
+        .insert(lost.name(), object.slice(..lost.size() as usize));
+    bucket.store.manifest = None;
+    cluster.take_over(false);
+    let missing = Stop::Missing(lost.offsets().start, lost.offsets().end);
+    assert!(
+        matches!(cluster.lead(&fixture, &mut bucket, 0), Action::Stop(stop, Some(_)) if stop == missing)
+    );
+    cluster.take_over(true);
+    offload(&mut cluster, &mut fixture, &mut bucket);
+    assert!(bucket.store.manifest().gaps(0).eq([lost.offsets()]));
+    assert!(bucket.store.objects.insert(lost.name(), object).is_some());
+    offload(&mut cluster, &mut fixture, &mut bucket);
+    assert_eq!(bucket.store.read_all(), sealed_batches(&fixture));
+}
+
+#[test]
+fn records_of_an_earlier_period_do_not_return_even_from_a_backup_of_the_store() {
+    let (mut cluster, mut fixture, mut bucket) = (Cluster::new(1), log_of(20), Bucket::default());
+    offload(&mut cluster, &mut fixture, &mut bucket);
+    cluster.period = Some(1);
+    for mut bucket in [bucket.clone(), bucket] {
+        assert_eq!(cluster.lead(&fixture, &mut bucket, 0), Action::Wait);
+        assert_eq!(bucket.store.manifest().log_start(), fixture.log.log_start());
+        assert!(bucket.store.objects.is_empty());
+    }
+}
+
+#[test]
+fn store_without_a_ledger_is_continued_with_or_without_its_manifest() {
+    let mut fixture = log_of(20);
+    let store = uploaded(&fixture);
+    let end = store.manifest().end();
+    fixture
+        .log
+        .advance_log_start(end, end, &mut Vec::new())
+        .unwrap();
+    assert_eq!(
+        Cluster::new(1).lead(&fixture, &mut Bucket::default(), 0),
+        Action::Stop(Stop::Missing(0, end), None)
+    );
+    for manifest in [store.manifest.clone(), None] {
+        let mut bucket = Bucket {
+            owner: None,
+            store: Store {
+                manifest,
+                ..store.clone()
+            },
+        };
+        offload(&mut Cluster::new(1), &mut fixture, &mut bucket);
+        assert_eq!(
+            bucket.store.manifest().segments(),
+            store.manifest().segments()
+        );
+    }
+}
+
+#[test]
+fn deposed_leader_stops_at_a_later_manifest() {
+    let (mut cluster, fixture, mut bucket) = (Cluster::new(1), log_of(7), Bucket::default());
+    cluster.elect(1);
+    cluster.lead(&fixture, &mut bucket, 0);
+    cluster.epoch = 0;
+    assert!(matches!(
+        cluster.lead(&fixture, &mut bucket, 0),
+        Action::Stop(Stop::OtherCopy, _)
+    ));
+}
