@@ -220,7 +220,7 @@ fn is_removable(path: &str, may_lose_metadata: bool) -> bool {
         let ends = [METADATA_PARTITION_DIR, QUORUM_STATE, ".log"];
         return may_lose_metadata && ends.iter().any(|end| path.ends_with(end));
     }
-    !["meta.properties", "bootstrap.checkpoint"]
+    !["meta.properties", "bootstrap.checkpoint", "ottla-identity"]
         .iter()
         .any(|it| path.contains(it))
 }
