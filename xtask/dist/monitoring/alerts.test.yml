@@ -233,6 +233,18 @@ tests:
         exp_alerts:
           - exp_labels: {job: ottla, instance: a, severity: warning}
             exp_annotations: {summary: "Requests of a to the object store keep failing. Its disks fill until uploads succeed."}
+  - name: OttlaTieredPartitionsNeedRepair
+    interval: 1m
+    input_series:
+      - {series: 'ottla_remote_stopped_partitions{job="ottla",instance="a"}', values: 0x10 2x40}
+      - {series: 'ottla_remote_gap_partitions{job="ottla",instance="a"}', values: 0x10 1x40}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: OttlaTieredPartitionsNeedRepair}
+      - eval_time: 40m
+        alertname: OttlaTieredPartitionsNeedRepair
+        exp_alerts:
+          - exp_labels: {job: ottla, instance: a, severity: critical}
+            exp_annotations: {summary: "3 partitions on a have stopped tiering or lack remote records. Its log names the remedy."}
   - name: OttlaFileDescriptorsLow
     interval: 1m
     input_series:

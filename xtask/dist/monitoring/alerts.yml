@@ -121,6 +121,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Requests of {{ $labels.instance }} to the object store keep failing. Its disks fill until uploads succeed."
+      - alert: OttlaTieredPartitionsNeedRepair
+        expr: ottla_remote_stopped_partitions + ottla_remote_gap_partitions > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions on {{ $labels.instance }} have stopped tiering or lack remote records. Its log names the remedy."
       - alert: OttlaFileDescriptorsLow
         expr: process_open_fds{job=~"ottla.*"} / process_max_fds > 0.9
         for: 5m
