@@ -111,20 +111,31 @@ pub(super) fn build<I: Io>(fetch: &Fetch<'_, I>, results: Vec<PartitionResponse>
     };
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();
     let partitions = fetch.session.partitions.iter().zip(results);
-    let sent = partitions.zip(finished.sent).filter(|(_, sent)| *sent);
-    for (((key, _), PartitionResponse { mut data, .. }), _) in sent {
+    let sent = partitions.enumerate().filter(|(at, _)| finished.sent[*at]);
+    for (at, ((key, _), PartitionResponse { mut data, .. })) in sent {
         data.partition_index = key.partition;
         data.error_code = errors::for_fetch_version(fetch.context.api_version, data.error_code);
         match responses.last_mut() {
             Some(last) if last.topic == key.topic && last.topic_id == key.topic_id => {
                 last.partitions.push(data);
             }
-            _ => responses.push(FetchableTopicResponse {
-                topic: key.topic.clone(),
-                topic_id: key.topic_id,
-                partitions: vec![data],
-                ..Default::default()
-            }),
+            _ => {
+                // A list that grows by doubling would take twice the memory.
+                let rest = fetch.session.partitions[at..]
+                    .iter()
+                    .zip(&finished.sent[at..]);
+                let own = rest.take_while(|((it, _), _)| {
+                    it.topic == key.topic && it.topic_id == key.topic_id
+                });
+                let mut partitions = Vec::with_capacity(own.filter(|(_, sent)| **sent).count());
+                partitions.push(data);
+                responses.push(FetchableTopicResponse {
+                    topic: key.topic.clone(),
+                    topic_id: key.topic_id,
+                    partitions,
+                    ..Default::default()
+                });
+            }
         }
     }
     FetchResponse {

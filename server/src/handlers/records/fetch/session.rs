@@ -70,6 +70,8 @@ fn session_request(
                 (key(name, topic.topic_id, partition.partition), requested)
             })
     });
+    let mut listed = Vec::with_capacity(request.topics.iter().map(|it| it.partitions.len()).sum());
+    listed.extend(partitions);
     let forgotten = request.forgotten_topics_data.iter().flat_map(|topic| {
         topic
             .partitions
@@ -81,7 +83,7 @@ fn session_request(
         epoch: request.session_epoch,
         uses_topic_ids: by_id,
         privileged: is_replica,
-        partitions: partitions.collect(),
+        partitions: listed,
         forgotten: forgotten.collect(),
     }
 }
