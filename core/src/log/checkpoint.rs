@@ -249,7 +249,8 @@ pub struct MetaProperties {
 /// # Errors
 /// If a line is malformed or a required key is missing.
 pub fn parse_meta_properties(bytes: &[u8]) -> Result<MetaProperties, ParseError> {
-    let text = text(bytes)?;
+    // A power loss while the journal's line is truncated can leave zeros in its place.
+    let text = text(bytes)?.trim_end_matches('\0');
     let mut found = BTreeMap::new();
     for (at, line) in text.lines().enumerate() {
         let line = line.trim();

@@ -287,15 +287,17 @@ impl Partition {
             RemoteInput::Restored { offset, .. }
                 if offset > self.log.log_start()
                     || offset < self.log.log_start() && self.config.remote.is_out_of_sync
-                    || !self.log.lacks_producer_state() =>
+                    || !self.log.is_empty() =>
             {
                 self.truncate_fully_and_start_at(offset, out);
             }
             RemoteInput::Restored { snapshot, .. } => {
                 marks::PRODUCER_STATE_RESTORED.reach();
                 self.remote.is_unverified = false;
-                self.log
-                    .restore_producers(now.wall, snapshot, &mut self.effects);
+                if snapshot.is_some() || self.log.lacks_producer_state() {
+                    self.log
+                        .restore_producers(now.wall, snapshot, &mut self.effects);
+                }
                 self.push_effects(out);
                 self.maybe_fetch(out);
             }

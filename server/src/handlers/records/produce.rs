@@ -117,12 +117,7 @@ pub async fn handle<I: Io>(
     let now = broker.io.now();
     let since = now.monotonic;
     let timeout = Duration::from_millis(request.timeout_ms.max(0).unsigned_abs().into());
-    let acks = match request.acks {
-        0 => Some(Acks::None),
-        1 => Some(Acks::Leader),
-        -1 => Some(Acks::All),
-        _ => None,
-    };
+    let acks = parse_acks(request.acks);
     let (topics, jobs) = resolve(broker, context, request, acks, now.wall);
     let connection = context.connection.id;
     let (verdicts, turn) = broker.validation.run(&broker.io, connection, jobs).await;
@@ -180,6 +175,15 @@ pub async fn handle<I: Io>(
     };
     leader_hints::add_to_produce(broker, context, &mut response);
     response
+}
+
+fn parse_acks(acks: i16) -> Option<Acks> {
+    match acks {
+        0 => Some(Acks::None),
+        1 => Some(Acks::Leader),
+        -1 => Some(Acks::All),
+        _ => None,
+    }
 }
 
 /// Looks up the partitions of a request, and returns a validation job for each that has a target.
