@@ -33,6 +33,8 @@ pub enum RemoteInput {
     },
     /// The leader of this epoch has stopped tiering, and may serve these records meanwhile.
     Stopped(i32, Option<Arc<Manifest>>),
+    /// The same while the controller has not recorded the session, which needs no operator.
+    Unrecorded(Arc<Manifest>),
     /// The store continues the leader's log, which therefore restarts after the remote records.
     Advance {
         /// The leader epoch.
@@ -66,6 +68,8 @@ pub(super) struct Remote {
     pub(super) deletions: Vec<(i64, Ticket)>,
     /// The leader epoch in which tiering has stopped. The manifest is then only for reads.
     stopped_in: Option<i32>,
+    /// It resumes by itself once the controller records the session.
+    awaits_controller: bool,
     /// Tiered storage was switched since the leader's task last reported.
     is_switched: bool,
     /// The last unclean election that this log has been checked for.
@@ -120,7 +124,7 @@ impl Partition {
     }
 
     pub(super) fn remote_alert(&self) -> Option<LossAlert> {
-        match self.has_stopped_tiering() {
+        match self.has_stopped_tiering() && !self.remote.awaits_controller {
             true => Some(LossAlert::TieringStopped),
             false => self.remote_gaps().next().map(|_| LossAlert::RemoteGap),
         }
@@ -273,7 +277,13 @@ impl Partition {
             RemoteInput::Committed(manifest) => self.on_manifest(now, manifest, out),
             RemoteInput::Stopped(epoch, _) | RemoteInput::Advance { epoch, .. }
                 if self.remote_task() != Some(RemoteTask::Lead(epoch)) => {}
+            RemoteInput::Unrecorded(readable) => {
+                let stopped = RemoteInput::Stopped(readable.leader_epoch(), Some(readable));
+                self.on_remote_input(now, stopped, out);
+                self.remote.awaits_controller = true;
+            }
             RemoteInput::Stopped(epoch, readable) => {
+                self.remote.awaits_controller = false;
                 (self.remote.stopped_in, self.remote.is_switched) = (Some(epoch), false);
                 let readable = readable.filter(|it| it.period == self.config.remote.period());
                 self.remote.manifest = readable.or(self.remote.manifest.take());

@@ -39,7 +39,8 @@ enum TieredCommand {
     TakeOver {
         #[command(flatten)]
         cluster: Box<Cluster>,
-        /// Also continue in partitions whose uploaded records the store lacks.
+        /// Also continue where the store lacks uploaded records, and give up those of its records
+        /// whose offsets this cluster has used again.
         #[arg(long)]
         accept_loss: bool,
     },

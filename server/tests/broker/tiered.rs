@@ -345,6 +345,8 @@ fn damaged_and_missing_objects_are_errors_until_they_are_restored() {
         assert_eq!(node.fetch(0).await, Err(ErrorCode::KafkaStorageError));
         assert_eq!(node.list(-4).await, Ok(RECORDS - 1));
         assert_eq!(files(dir, ".segment"), segments);
+        node.until(async || node.has_metric("ottla_remote_stopped_partitions 1").await)
+            .await;
         fs::write(&manifest, intact).unwrap();
         node.until(async || node.list(-4).await == Ok(RECORDS + 5))
             .await;

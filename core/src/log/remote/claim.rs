@@ -83,7 +83,7 @@ pub struct Claim {
     pub(super) store: i64,
     /// Counts the take-overs.
     pub(super) generation: i64,
-    /// Whether the last take-over has accepted the loss of objects.
+    /// Whether the last take-over has accepted the loss of remote records.
     pub(super) accepts_loss: bool,
     pub(super) phase: Phase,
     pub(super) previous: i64,

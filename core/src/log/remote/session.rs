@@ -8,7 +8,7 @@
 //! | the manifest is missing or outdated | adopt the objects that it lacks | the same |
 //! | uploaded records are in no object | stop | with `--accept-loss`, continue with a gap |
 //! | the leader's log is a prefix of the remote one | continue after the remote records | the same |
-//! | the leader has other records than the store | stop, except after an unclean election | truncate the remote log |
+//! | the leader has other records than the store | stop, except after an unclean election | with `--accept-loss`, truncate the remote log |
 
 use alloc::{string::String, sync::Arc, vec::Vec};
 use core::ops::Range;
@@ -100,7 +100,8 @@ impl Start {
             entry = Entry {
                 version: entry.version,
                 generation: entry.generation,
-                leader_epoch: -1,
+                // A restart begins a new epoch, so all copies share the first.
+                leader_epoch: 0,
                 sessions: manifest.sessions,
                 end: if is_absent { log.log_start() } else { 0 },
                 ..Entry::default()
@@ -144,6 +145,10 @@ impl Start {
 
     fn is_take_over(&self) -> bool {
         matches!(self.access, Access::Owned(claim) if claim.generation > self.entry.generation)
+    }
+
+    fn accepts_loss(&self) -> bool {
+        self.is_take_over() && self.access.claim().is_some_and(|it| it.accepts_loss)
     }
 
     fn refusal(&self) -> Option<Stop> {
@@ -207,11 +212,10 @@ impl Start {
 
     /// The first uploaded records that no object has, unless the operator has accepted that.
     fn missing(&self) -> Option<Stop> {
-        let accepts_loss = matches!(self.access, Access::Owned(claim) if claim.accepts_loss);
         let Range { start, end } = self.expected;
         let mut gaps = self.gaps.iter();
         let gap = gaps.find(|it| it.start.max(start) < it.end.min(end))?;
-        (!(accepts_loss && self.is_take_over())).then_some(Stop::Missing(gap.start, gap.end))
+        (!self.accepts_loss()).then_some(Stop::Missing(gap.start, gap.end))
     }
 
     fn stop(mut self, stop: Stop, end: i64) -> Verdict {
@@ -246,6 +250,7 @@ impl Start {
             shared_end =
                 shared_end.min(own.map_or(i64::MAX, |it| it.start_offset.max(self.own_start)));
         }
+        let accepts_loss = self.accepts_loss();
         let (manifest, entry) = (&mut self.manifest, &mut self.entry);
         entry.sessions.1 = entry.sessions.1.max(manifest.sessions.1).saturating_add(1);
         let is_prefix = shared_end == log.log_end()
@@ -256,7 +261,7 @@ impl Start {
             last.snapshot_bytes = 0;
         } else if shared_end < manifest.end() {
             let epoch = manifest.epochs.epoch_for_offset(manifest.end() - 1);
-            if !is_take_over && !local.consent.accepts_loss_of(epoch) {
+            if !accepts_loss && (self.is_foreign || !local.consent.accepts_loss_of(epoch)) {
                 return self.stop(Stop::Diverged(shared_end), shared_end.min(log.log_start()));
             }
             marks::REMOTE_LOG_TRUNCATED.reach();

@@ -33,8 +33,8 @@ pub enum Stop {
     OtherCopy,
     /// The store has other records than the leader from this offset on.
     #[error(
-        "from offset {0} on, the store has other records than this leader: elect a replica that \
-         has them, or run `ottla tiered take-over` to give them up"
+        "from offset {0} on, the store's records may differ from this leader's: elect a replica \
+         that has them, or run `ottla tiered take-over --accept-loss` to give up all from there on"
     )]
     Diverged(i64),
     /// The store lacks uploaded records, from the first offset up to the second.
@@ -44,4 +44,7 @@ pub enum Stop {
          `ottla tiered take-over --accept-loss`"
     )]
     Missing(i64, i64),
+    /// The manifest cannot be decoded.
+    #[error("the partition's manifest is unreadable: restore it, or delete it to have it rebuilt")]
+    DamagedManifest,
 }

@@ -15,7 +15,7 @@ use futures_util::{
 };
 use ottla_core::{
     log::remote::{
-        Action, Entry, Found, Input, Inspected, Inspection, Manifest, PartitionKey,
+        Action, Corrupt, Entry, Found, Input, Inspected, Inspection, Manifest, PartitionKey,
         RemoteLogManager, RemoteSegment, Stop, Upload,
         changes::Change,
         claim::{Access, Claim, Intent},
@@ -238,16 +238,20 @@ impl<I: Io> Job<I> {
                 }
                 Action::RaiseEpoch(to) => return self.raise_epoch(epoch, to).await,
                 Action::Advance(from, to) => return self.advance(epoch, from, to),
-                action => {
-                    let input = self.perform(action).await.unwrap_or(Input::Failed);
-                    let has_succeeded = !matches!(input, Input::Failed);
-                    (input, has_succeeded)
-                }
+                action => match self.perform(action).await {
+                    Err(error) if error.get_ref().is_some_and(|it| it.is::<Corrupt>()) => {
+                        let input = RemoteInput::Stopped(epoch, None);
+                        self.pause(Stop::DamagedManifest, input).await;
+                        continue;
+                    }
+                    Ok(Input::Failed) | Err(_) => (Input::Failed, false),
+                    Ok(input) => (input, true),
+                },
             };
             manager.step(io.now().monotonic, input);
             if !has_succeeded {
-                if readable.is_some() {
-                    self.send(RemoteInput::Stopped(epoch, readable));
+                if let Some(readable) = readable {
+                    self.send(RemoteInput::Unrecorded(readable));
                 }
                 self.back_off().await;
             }
@@ -440,10 +444,8 @@ impl<I: Io> Job<I> {
         let (bytes, version) = store.get(&name).await?.unzip();
         (self.version, self.claim) = (version, access.claim());
         let manifest = bytes.as_ref().map(Manifest::decode).transpose();
-        let manifest = manifest.map_err(|corrupt| {
-            let why = format!("{corrupt}; restore the manifest, or delete it to have it rebuilt");
-            store.report(Operation::Load, &name, io::Error::other(why))
-        })?;
+        let manifest = manifest
+            .map_err(|corrupt| store.report(Operation::Load, &name, io::Error::other(corrupt)))?;
         let entry = self.cluster.entry(self.key);
         Ok(Found {
             access,

@@ -290,6 +290,12 @@ fn restored_cluster_adopts_later_records_or_keeps_them_for_a_week_after_a_take_o
     // The same offsets and epoch, but other records.
     own.now.0 += 1;
     append(&mut own, 1, 9);
+    assert!(matches!(
+        restored.lead(&own, &mut bucket, 10),
+        Action::Stop(Stop::Diverged(7), Some(_))
+    ));
+    assert_eq!(bucket.store.manifest().end(), end);
+    restored.take_over(true);
     assert_eq!(restored.lead(&own, &mut bucket, 6), Action::Wait);
     assert_eq!(bucket.store.read_all(), sealed_batches(&own));
     assert!(is_kept(&bucket));
