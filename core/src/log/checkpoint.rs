@@ -289,10 +289,10 @@ pub fn parse_meta_properties(bytes: &[u8]) -> Result<MetaProperties, ParseError>
     })
 }
 
-/// The last line of `meta.properties` in a log directory that has a journal. Kafka and earlier
-/// releases take it for the file's version, and quote it in their error.
+/// The last line of `meta.properties` in a log directory that has a journal. Earlier releases
+/// reject it, because it has no `=`. Kafka's tools read the file of a running node, and accept it.
 #[doc(hidden)]
-pub const JOURNAL_GUARD_LINE: &str = "version=ottla-journal-needed (run ottla storage recover)";
+pub const JOURNAL_GUARD_LINE: &str = "warning ottla-journal-needed (run ottla storage recover)";
 
 /// Writes a `meta.properties`.
 #[must_use]

@@ -369,10 +369,13 @@ def recover_a_journal(cluster: Cluster, page: Section) -> None:
         host.stop(signal.SIGKILL)
         if is_lost:
             journal.unlink()
+            host.run(f"{page.span('storage verify')} {journal.parent}", status=1)
         else:
             host.run(page.block(0))
             assert not journal.with_name("ottla-journal-needed").exists()
         host.run(f"systemctl start ottla\n{HEALTHY}")
+    # Every partition has a leader, so this must lose nothing.
+    host.run(page.span("--unclean"))
 
 
 @procedure("Restore a node from a backup")

@@ -1,7 +1,7 @@
 //! Keeps programs that do not replay the journal out of a log directory that has one.
 //!
 //! The guard has two parts. Kafka rejects the subdirectory [`GUARD_DIR`]. Earlier Ottla releases
-//! ignore that, but they and Kafka reject a `meta.properties` with [`JOURNAL_GUARD_LINE`].
+//! ignore that, but they reject a `meta.properties` with [`JOURNAL_GUARD_LINE`].
 
 use std::{
     io::{self, ErrorKind},

@@ -90,7 +90,7 @@ fn clean_shutdown_leaves_no_journal_and_no_token() {
         storage.shutdown().await;
         assert!(!guard.exists() && marker.exists());
         let plain = io.disk().read(&properties).await.unwrap();
-        let line = b"version=ottla-journal-needed (run ottla storage recover)\n";
+        let line = b"warning ottla-journal-needed (run ottla storage recover)\n";
         assert_eq!(guarded, [&plain[..], line].concat());
         assert!(io.disk().metadata(&journal).await.is_err());
         assert!(token_files(&io, &dir).await.is_empty());
