@@ -167,7 +167,7 @@ impl UnreplicatedSearch {
                 );
                 self.from = header.next_offset();
             }
-            // Damage is reported to whoever reads it, and no consumer gets past it.
+            // A fetch reports the damage, and no consumer gets past it.
             Scanned::End | Scanned::Damaged { .. } => match *segment + 1 {
                 next if next < log.segments.len() => self.phase = Phase::replay(log, next, 0),
                 _ => self.from = self.upto,

@@ -200,10 +200,10 @@ impl<F: File> State<F> {
     /// Records a write. Returns false if `max` other segments are kept open.
     fn keep_open(&mut self, key: Key, file: &F, max: usize) -> bool {
         self.writes += 1;
-        let has_room = self.unsynced.len() < max;
+        let has_slot = self.unsynced.len() < max;
         match self.unsynced.get_mut(&key) {
             Some((_, last_write)) => *last_write = self.writes,
-            None if has_room => _ = self.unsynced.insert(key, (file.clone(), self.writes)),
+            None if has_slot => _ = self.unsynced.insert(key, (file.clone(), self.writes)),
             None => return false,
         }
         true

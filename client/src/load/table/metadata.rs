@@ -203,7 +203,7 @@ impl<C: DeserializeOwned + PartialEq> Metadata<C> {
 
     /// Whether the head of the main branch has the parent and the sequence number of `sent`, which
     /// proves that `sent` was not committed and never will be. Its absence proves nothing: it may
-    /// have expired, or still be on its way. Snapshots without a parent may share a number.
+    /// have expired, or still be in flight. Snapshots without a parent may share a number.
     pub(super) fn has_displaced(&self, sent: &Snapshot) -> bool {
         let place = |it: &Snapshot| (it.parent_snapshot_id, it.sequence_number);
         sent.parent_snapshot_id.is_some()

@@ -38,7 +38,7 @@ impl Name {
         }
     }
 
-    /// RFC 5280, section 4.2.1.10. `None` if that cannot be told.
+    /// RFC 5280, section 4.2.1.10. `None` if that cannot be determined.
     fn is_within(&self, base: &Self) -> Option<bool> {
         let is_on = |host: &str, base: &str| {
             host == base || (base.is_empty() || base.starts_with('.')) && host.ends_with(base)

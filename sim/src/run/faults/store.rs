@@ -79,7 +79,7 @@ impl Harness {
         let (clock, bucket) = (self.world().clock(), self.world().bucket());
         let (clone, tokens) = (self.server(&fault.node).copy(), bucket.owner_writes());
         clock.sleep(fault.lasts.0).await;
-        // A snapshot of the device is recognised only by a token that it has never heard of.
+        // A snapshot of the device is recognised only by a token that its metadata lacks.
         let is_snapshot = bucket.owner_writes() > tokens + 1 && random.chance(2, 3);
         if !is_snapshot {
             let mut volume = clone.node().disk().snapshot();
