@@ -12,21 +12,37 @@ pub mod credentials;
 #[path = "../../core/fuzz/src/recovery.rs"]
 pub mod recovery;
 
+fn inputs(target: &str) -> impl Iterator<Item = Vec<u8>> {
+    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/fuzz/corpus");
+    let files = fs::read_dir(corpus.join(target)).expect("each target has a corpus");
+    files.map(|it| fs::read(it.expect("an entry").path()).expect("a readable input"))
+}
+
+/// A corpus that a format has left behind would keep the fuzzer out of the parser.
+#[test]
+fn corpora_of_checksummed_formats_pass_their_parsers() {
+    for (target, run) in [
+        ("journal", recovery::journal as fn(&[u8]) -> bool),
+        ("manifest", recovery::manifest),
+        ("recording", recovery::recording),
+    ] {
+        assert!(inputs(target).filter(|it| run(it)).count() >= 2, "{target}");
+    }
+}
+
 #[test]
 fn every_corpus_input_passes_whole_and_truncated() {
-    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/fuzz/corpus");
     let replay = |target: &str, run: fn(&[u8])| {
-        for input in fs::read_dir(corpus.join(target)).expect("each target has a corpus") {
-            let data = fs::read(input.expect("an entry").path()).expect("a readable input");
+        for data in inputs(target) {
             (0..=data.len())
                 .rev()
                 .step_by(17)
                 .for_each(|len| run(&data[..len]));
         }
     };
-    replay("journal", recovery::journal);
-    replay("manifest", recovery::manifest);
-    replay("recording", recovery::recording);
+    replay("journal", |it| _ = recovery::journal(it));
+    replay("manifest", |it| _ = recovery::manifest(it));
+    replay("recording", |it| _ = recovery::recording(it));
     replay("token", credentials::token);
     replay("key_store", credentials::key_store);
     replay("certificate", credentials::certificate);

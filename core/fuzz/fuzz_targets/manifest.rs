@@ -3,4 +3,6 @@
 #[path = "../src/recovery.rs"]
 pub mod recovery;
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| recovery::manifest(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    recovery::manifest(data);
+});
