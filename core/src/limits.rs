@@ -541,6 +541,22 @@ const _: () = assert!(LARGE_REQUEST_THREADS_MAX <= BLOCKING_THREADS_MAX / 4);
 const _: () = assert!(INLINE_ENTRIES_MAX <= SHORT_REQUEST_ENTRIES_MAX);
 const _: () = assert!(REQUEST_ENTRIES_MAX < REJECTED_ENTRIES_MAX);
 
+/// Entries of a Fetch request. Each takes about 800 bytes, besides the records.
+#[doc(hidden)]
+pub const FETCH_ENTRIES_MAX: usize = 2 * FETCH_SESSION_PARTITIONS_MAX;
+
+/// The estimated memory of a response that lists or describes stored state, with its encoding.
+#[doc(hidden)]
+pub const LISTING_BYTES_MAX: usize = 192 << 20;
+
+/// The bytes that encoding may copy into a response other than a fetch's.
+#[doc(hidden)]
+pub const RESPONSE_COPIED_BYTES_MAX: usize = 120 << 20;
+
+/// Partitions of all share sessions together: about 160 MB.
+#[doc(hidden)]
+pub const SHARE_SESSIONS_PARTITIONS_MAX: usize = 4_000_000;
+
 /// Partitions of one fetch session, about 250 bytes each. A fetcher with more partitions sends full
 /// fetch requests without a session.
 pub const FETCH_SESSION_PARTITIONS_MAX: usize = 50_000;

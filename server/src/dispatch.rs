@@ -355,6 +355,10 @@ pub(crate) fn encode<M: Message>(
         ..Default::default()
     };
     let mut encoder = Encoder::framed();
+    // Records have their own budget.
+    if !matches!(api, ApiKey::Fetch | ApiKey::ShareFetch) {
+        encoder.limit_copies(ottla_core::limits::RESPONSE_COPIED_BYTES_MAX);
+    }
     header
         .encode(&mut encoder, api.response_header_version(version))
         .and_then(|()| response.encode(&mut encoder, version))

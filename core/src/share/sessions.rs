@@ -35,6 +35,8 @@ struct Session {
 pub struct Sessions {
     capacity: usize,
     sessions: BTreeMap<SessionKey, Session>,
+    /// The sum over all sessions.
+    partitions: usize,
 }
 
 impl Sessions {
@@ -44,6 +46,7 @@ impl Sessions {
         Self {
             capacity,
             sessions: BTreeMap::new(),
+            partitions: 0,
         }
     }
 
@@ -51,6 +54,13 @@ impl Sessions {
     #[must_use]
     pub fn count(&self) -> usize {
         self.sessions.len()
+    }
+
+    /// The number of partitions in all sessions together.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn partition_count(&self) -> usize {
+        self.partitions
     }
 
     /// Checks a request's epoch and advances the session. A request with epoch -1 leaves it to
@@ -68,6 +78,7 @@ impl Sessions {
         match (self.sessions.get_mut(key), epoch) {
             (None, 0) if is_full => return Err(ErrorCode::ShareSessionLimitReached),
             (_, 0) => {
+                self.close(key);
                 let session = Session {
                     next_epoch: 1,
                     fetches: 0,
@@ -101,10 +112,12 @@ impl Sessions {
         let Some(session) = self.sessions.get_mut(key) else {
             return Vec::new();
         };
+        self.partitions -= session.partitions.len();
         session.partitions.extend(added);
         forgotten
             .into_iter()
             .for_each(|it| _ = session.partitions.remove(&it));
+        self.partitions += session.partitions.len();
         let mut partitions: Vec<Partition> = session.partitions.iter().copied().collect();
         let first = session.fetches % partitions.len().max(1);
         session.fetches = session.fetches.wrapping_add(1);
@@ -114,7 +127,10 @@ impl Sessions {
 
     /// Ends a session.
     pub fn close(&mut self, key: &SessionKey) {
-        self.sessions.remove(key);
+        self.partitions -= self
+            .sessions
+            .remove(key)
+            .map_or(0, |it| it.partitions.len());
     }
 
     /// Ends the sessions of a connection, and returns them.
@@ -122,7 +138,12 @@ impl Sessions {
         let closed = self
             .sessions
             .extract_if(.., |_, it| it.connection == connection);
-        closed.map(|(key, _)| key).collect()
+        closed
+            .map(|(key, session)| {
+                self.partitions -= session.partitions.len();
+                key
+            })
+            .collect()
     }
 
     /// Whether a member has a session.

@@ -407,6 +407,22 @@ fn each_partition_is_first_in_turn_when_acknowledgements_alternate_with_fetches(
     assert_eq!(first, [0, 1, 0]);
 }
 
+#[test]
+fn partitions_count_until_they_are_forgotten_or_their_session_ends() {
+    let mut sessions = Sessions::new(4);
+    let keys = ["a", "b", "c", "d"].map(|it| (Str::from("g"), Str::from(it)));
+    for (connection, key) in (0..).zip(&keys) {
+        sessions.advance(key, 0, connection).unwrap();
+        sessions.update(key, [0, 1, 1, 2].map(|it| (Uuid::ONE, it)), []);
+    }
+    assert_eq!(sessions.partition_count(), 12);
+    sessions.close_connection(0);
+    sessions.close(&keys[1]);
+    sessions.advance(&keys[2], 0, 2).unwrap();
+    sessions.update(&keys[3], [], [(Uuid::ONE, 0), (Uuid::ONE, 9)]);
+    assert_eq!(sessions.partition_count(), 2);
+}
+
 /// One response, from each partition in turn.
 fn respond(
     partitions: &mut [SharePartition],

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use ottla_core::{
     limits::{
-        CONTROLLER_REQUEST_ENTRIES_MAX, DESCRIBED_NON_TOPIC_RESOURCES_MAX,
+        CONTROLLER_REQUEST_ENTRIES_MAX, DESCRIBED_NON_TOPIC_RESOURCES_MAX, FETCH_ENTRIES_MAX,
         INLINE_CONFIG_ENTRIES_MAX, INLINE_DATA_ENTRIES_MAX, REPEATED_PARTITIONS_MAX,
         REPEATED_RESOURCES_MAX, REQUEST_ENTRIES_MAX, SHORT_REQUEST_ENTRIES_MAX,
     },
@@ -362,6 +362,7 @@ impl Limited for ProduceRequest {
 }
 
 impl Limited for FetchRequest {
+    const ENTRIES_MAX: usize = FETCH_ENTRIES_MAX;
     const INLINE_MAX: usize = INLINE_DATA_ENTRIES_MAX;
 
     fn reject(rejection: &mut Rejection<'_, Self>) -> Option<FetchResponse> {

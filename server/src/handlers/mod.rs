@@ -29,6 +29,7 @@ mod configs;
 mod errors;
 mod fan_out;
 mod groups;
+mod listing;
 mod log_dirs;
 mod partition_lookup;
 mod producers;

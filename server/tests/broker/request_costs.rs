@@ -101,6 +101,32 @@ fn repeated_markers_and_resources_are_rejected_above_their_limits() {
 }
 
 #[test]
+fn describe_configs_rejects_the_resources_for_which_its_response_has_no_room() {
+    with_broker(&[], |env| async move {
+        let resource = |name: String, resource_type| DescribeConfigsResource {
+            resource_type,
+            resource_name: name.into(),
+            configuration_keys: None,
+            ..Default::default()
+        };
+        // Each name is another spelling of this broker's id.
+        let brokers = (1..3000).map(|width| resource(format!("{:0width$}", 1), 4));
+        let request = DescribeConfigsRequest {
+            resources: brokers.collect(),
+            include_synonyms: true,
+            include_documentation: true,
+            ..Default::default()
+        };
+        let response = call(&env, &mut env.connect().await, 4, &request).await;
+        let mut codes = Vec::from_iter(response.results.iter().map(|it| it.error_code));
+        assert_eq!(codes.len(), request.resources.len());
+        codes.dedup();
+        assert_eq!(codes, [0, ErrorCode::InvalidRequest as i16]);
+        env
+    });
+}
+
+#[test]
 fn list_transactions_matches_a_large_pattern_in_several_turns() {
     with_broker(
         &["transaction.state.log.num.partitions=1"],

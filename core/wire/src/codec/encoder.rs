@@ -11,9 +11,13 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::varint;
 use crate::{Str, Uuid};
 
-/// Byte fields of at least this size are shared instead of copied. For smaller fields, a copy is
+/// Strings and byte fields of at least this size are shared. For smaller fields, a copy is
 /// cheaper than another buffer in a vectored write.
 pub const SHARE_FROM: usize = 1024;
+
+/// Once this much is copied, memory matters more than speed, and shorter fields are shared too.
+const LARGE_BUFFER_BYTES: usize = 8 << 20;
+const LARGE_BUFFER_SHARE_FROM: usize = 256;
 
 /// Initial capacity of a frame's buffer. Most responses fit in it.
 const FRAME_CAPACITY: usize = 256;
@@ -80,6 +84,7 @@ pub struct Encoder {
     shared: Vec<(usize, Bytes)>,
     shared_len: usize,
     framed: bool,
+    copied_max: Option<usize>,
 }
 
 /// The start of a tagged field's value, where its length is inserted afterwards.
@@ -116,6 +121,13 @@ impl Encoder {
         };
         e.i32(0);
         e
+    }
+
+    /// Fails the next string or list once more than `bytes` are copied, or once the frame is near
+    /// the largest that its prefix can express.
+    #[doc(hidden)]
+    pub fn limit_copies(&mut self, bytes: usize) {
+        self.copied_max = Some(bytes);
     }
 
     /// Number of bytes written, including shared slices.
@@ -160,7 +172,11 @@ impl Encoder {
     /// Appends `bytes` without a length prefix. Shares them if they are at least [`SHARE_FROM`]
     /// long.
     pub fn put_bytes(&mut self, bytes: &Bytes) {
-        if bytes.len() < SHARE_FROM {
+        let share_from = match self.buffer.len() {
+            LARGE_BUFFER_BYTES.. => LARGE_BUFFER_SHARE_FROM,
+            _ => SHARE_FROM,
+        };
+        if bytes.len() < share_from {
             self.buffer.put_slice(bytes);
         } else {
             self.shared_len += bytes.len();
@@ -250,6 +266,15 @@ impl Encoder {
         if length > max {
             return Err(EncodeError::TooLong { field, length, max });
         }
+        if let Some(copied_max) = self.copied_max {
+            let frame_max = (i32::MAX as usize).saturating_sub(copied_max);
+            for (length, max) in [(self.buffer.len(), copied_max), (self.len(), frame_max)] {
+                if length > max {
+                    let field = "the message";
+                    return Err(EncodeError::TooLong { field, length, max });
+                }
+            }
+        }
         match (flex, short) {
             (true, _) => self.uvarint(length as u32 + 1),
             (false, true) => self.i16(length as i16),
@@ -278,7 +303,7 @@ impl Encoder {
     /// Writes a non-nullable string. `at` names the field in errors.
     pub fn str(&mut self, flex: bool, text: &Str, at: &'static str) -> Result<(), EncodeError> {
         self.length(flex, true, text.len(), at)?;
-        self.buffer.put_slice(text.as_bytes());
+        self.put_bytes(text.as_bytes_shared());
         Ok(())
     }
 

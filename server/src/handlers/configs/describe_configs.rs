@@ -25,7 +25,12 @@ use ottla_wire::{
     },
 };
 
-use crate::{broker::Broker, context::RequestContext, loggers::Loggers};
+use crate::{
+    broker::Broker,
+    context::RequestContext,
+    handlers::listing::{Listing, TOO_LARGE},
+    loggers::Loggers,
+};
 
 /// `ConfigSource` of a logger's level.
 const LOGGER_SOURCE: i8 = 6;
@@ -76,9 +81,41 @@ pub async fn handle<I: Io>(
         let keys = &requested.configuration_keys;
         seen.insert((requested.resource_type, &requested.resource_name, keys))
     });
+    let (mut results, mut listing) = (Vec::new(), Listing::default());
+    listing.add::<(DescribeConfigsResource, DescribeConfigsResult)>(request.resources.len());
+    for resource in requested {
+        let result = match listing.is_full() {
+            false => describe(resource),
+            true => DescribeConfigsResult {
+                error_code: ErrorCode::InvalidRequest as i16,
+                error_message: Some(TOO_LARGE),
+                resource_type: resource.resource_type,
+                resource_name: resource.resource_name.clone(),
+                ..Default::default()
+            },
+        };
+        result
+            .configs
+            .iter()
+            .for_each(|it| measure(it, &mut listing));
+        results.push(result);
+    }
     DescribeConfigsResponse {
-        results: requested.map(describe).collect(),
+        results,
         ..Default::default()
+    }
+}
+
+fn measure(config: &DescribeConfigsResourceResult, listing: &mut Listing) {
+    listing.add::<DescribeConfigsResourceResult>(1);
+    listing.add::<DescribeConfigsSynonym>(config.synonyms.capacity());
+    listing.add_texts(&config.documentation);
+    let synonyms = config.synonyms.iter().map(|it| (&it.name, &it.value));
+    for (name, value) in synonyms.chain([(&config.name, &config.value)]) {
+        value
+            .iter()
+            .chain([name])
+            .for_each(|it| listing.add_copy(it));
     }
 }
 

@@ -8,11 +8,13 @@ use ottla_core::{
 };
 use ottla_io::Io;
 use ottla_wire::{
-    Str,
+    ErrorCode, Str,
     messages::{ListGroupsRequest, ListGroupsResponse, list_groups_response::ListedGroup},
 };
 
-use crate::{broker::Broker, context::RequestContext, security::Access};
+use crate::{
+    broker::Broker, context::RequestContext, handlers::listing::Listing, security::Access,
+};
 
 /// Lists the groups that this broker coordinates, that match the state and type filters, and that
 /// the caller may describe.
@@ -29,11 +31,24 @@ pub async fn handle<I: Io>(
     let sees_all = access.has(Operation::DESCRIBE, Access::CLUSTER);
     let is_visible =
         |id: &str| sees_all || access.has(Operation::DESCRIBE, (ResourceType::GROUP, id));
-    match broker.groups.list(&filter).await {
+    let listed = broker.groups.list(&filter).await.map_err(|it| it.code());
+    let listed = listed.and_then(|mut groups| {
+        groups.retain(|it| is_visible(&it.group_id));
+        let mut listing = Listing::default();
+        listing.add::<ListedGroup>(groups.len());
+        listing.add_texts(
+            groups
+                .iter()
+                .flat_map(|it| [&it.group_id, &it.protocol_type]),
+        );
+        (!listing.is_full())
+            .then_some(groups)
+            .ok_or(ErrorCode::InvalidRequest as i16)
+    });
+    match listed {
         Ok(groups) => ListGroupsResponse {
             groups: groups
                 .into_iter()
-                .filter(|g| is_visible(&g.group_id))
                 .map(|g| ListedGroup {
                     group_id: g.group_id,
                     protocol_type: g.protocol_type,
@@ -44,8 +59,8 @@ pub async fn handle<I: Io>(
                 .collect(),
             ..Default::default()
         },
-        Err(error) => ListGroupsResponse {
-            error_code: error.code(),
+        Err(error_code) => ListGroupsResponse {
+            error_code,
             ..Default::default()
         },
     }

@@ -26,7 +26,9 @@ use ottla_wire::{
 };
 
 use super::shared::{call_coordinator, code_of, resolve};
-use crate::{broker::Broker, context::RequestContext, security::Access};
+use crate::{
+    broker::Broker, context::RequestContext, handlers::listing::Listing, security::Access,
+};
 
 /// Returns the committed offsets of the requested partitions, or of all for a null topic list.
 pub async fn handle<I: Io>(
@@ -39,14 +41,27 @@ pub async fn handle<I: Io>(
     }
     let mut response = OffsetFetchResponse::default();
     let (access, mut seen) = (broker.access(context), BTreeSet::new());
+    let mut listing = Listing::default();
     for group in request.groups {
         // Duplicate group ids get one result.
         if !seen.insert(group.group_id.clone()) {
             continue;
         }
-        response
-            .groups
-            .push(fetch(broker, &access, group, request.require_stable).await);
+        let fetched = match listing.is_full() {
+            false => fetch(broker, &access, group, request.require_stable).await,
+            true => OffsetFetchResponseGroup {
+                group_id: group.group_id,
+                error_code: ErrorCode::InvalidRequest as i16,
+                ..Default::default()
+            },
+        };
+        listing.add::<OffsetFetchResponseTopics>(fetched.topics.len());
+        for topic in &fetched.topics {
+            listing.add::<OffsetFetchResponsePartitions>(topic.partitions.len());
+            let metadata = topic.partitions.iter().flat_map(|it| &it.metadata);
+            listing.add_texts(metadata.chain([&topic.name]));
+        }
+        response.groups.push(fetched);
     }
     response
 }

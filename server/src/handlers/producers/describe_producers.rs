@@ -14,10 +14,11 @@ use ottla_wire::{
 use crate::{
     broker::Broker,
     context::RequestContext,
-    handlers::{errors, partition_lookup},
+    handlers::{errors, listing::Listing, partition_lookup},
 };
 
-/// Returns each partition's producer state. A duplicated partition gets `INVALID_REQUEST`.
+/// Returns each partition's producer state. A duplicated partition gets `INVALID_REQUEST`, as do
+/// those for which the response has no room.
 pub async fn handle<I: Io>(
     broker: &Arc<Broker<I>>,
     _context: &RequestContext,
@@ -28,9 +29,11 @@ pub async fn handle<I: Io>(
         partitions.map(|index| (topic.name.as_str(), *index))
     });
     let duplicates = partition_lookup::duplicates(named);
+    let mut listing = Listing::default();
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partition_indexes.iter().map(|&partition_index| {
-            let producers = match duplicates.contains(&(topic.name.as_str(), partition_index)) {
+            let is_repeated = duplicates.contains(&(topic.name.as_str(), partition_index));
+            let producers = match is_repeated || listing.is_full() {
                 true => Err(ErrorCode::InvalidRequest),
                 false => partition_lookup::find(broker, &topic.name, partition_index).and_then(
                     |partition| {
@@ -43,6 +46,8 @@ pub async fn handle<I: Io>(
                 Ok(producers) => (ErrorCode::None, producers),
                 Err(code) => (code, Vec::new()),
             };
+            // The frame holds all of their fields, and twice while it grows.
+            listing.add::<[ProducerState; 2]>(producers.len());
             let active_producers = producers.into_iter().map(|producer| ProducerState {
                 producer_id: producer.producer_id,
                 producer_epoch: producer.producer_epoch.into(),

@@ -15,7 +15,7 @@ use ottla_wire::{
     },
 };
 
-use crate::{broker::Broker, context::RequestContext};
+use crate::{broker::Broker, context::RequestContext, handlers::listing::Listing};
 
 /// Returns the ids of this coordinator that match the filters and that the caller may describe.
 pub async fn handle<I: Io>(
@@ -55,9 +55,14 @@ pub async fn handle<I: Io>(
         };
     }
     let access = broker.access(context);
-    let visible = listed
-        .into_iter()
-        .filter(|(id, ..)| access.has(Operation::DESCRIBE, (ResourceType::TRANSACTIONAL_ID, id)));
+    listed.retain(|(id, ..)| access.has(Operation::DESCRIBE, (ResourceType::TRANSACTIONAL_ID, id)));
+    let mut listing = Listing::default();
+    listing.add::<TransactionState>(listed.len());
+    listing.add_texts(listed.iter().map(|it| &it.0));
+    if listing.is_full() {
+        return failed(ErrorCode::InvalidRequest);
+    }
+    let visible = listed.into_iter();
     let states = visible.map(|(transactional_id, producer_id, status)| TransactionState {
         transactional_id,
         producer_id,

@@ -6,7 +6,7 @@ use futures_util::future::{join, join_all};
 use ottla_core::{
     config::Value,
     group::modern::GroupType,
-    limits::RESPONSE_BYTES_MAX,
+    limits::{RESPONSE_BYTES_MAX, SHARE_SESSIONS_PARTITIONS_MAX},
     security::acl::Operation,
     share::{Acknowledgement, FetchLimits, SessionKey, ShareKey},
 };
@@ -136,12 +136,21 @@ fn update_session<I: Io>(
             .iter()
             .map(|index| (topic.topic_id, *index))
     });
-    let mut partitions = broker
-        .shares
-        .with_sessions(|it| it.update(session, added, forgotten));
+    let (mut partitions, overflows) = broker.shares.with_sessions(|it| {
+        let max = it.partition_count().max(SHARE_SESSIONS_PARTITIONS_MAX);
+        (
+            it.update(session, added, forgotten),
+            it.partition_count() > max,
+        )
+    });
     if partitions.len() > SESSION_PARTITIONS_MAX {
         broker.shares.close_session(session);
         return Err(invalid("The share session has more than 65536 partitions."));
+    }
+    if overflows {
+        broker.shares.close_session(session);
+        let message = "The share sessions of this broker have too many partitions.";
+        return Err((ErrorCode::ShareSessionLimitReached, message.into()));
     }
     if epoch == OPEN || !request.forgotten_topics_data.is_empty() {
         broker.shares.on_partitions_forgotten(&session.0);
