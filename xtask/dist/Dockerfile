@@ -5,6 +5,7 @@
 FROM scratch
 COPY bin/ottla /bin/ottla
 COPY config/container.properties /etc/ottla/server.properties
+ENV OTTLA_VOLUME=/var/lib/ottla
 VOLUME /var/lib/ottla
 EXPOSE 9092
 ENTRYPOINT ["/bin/ottla"]

@@ -4,6 +4,7 @@ mod environment;
 mod sources;
 mod systemd;
 mod unread;
+mod volume;
 
 use std::{fs, io::Write, path::PathBuf, process::ExitCode};
 
@@ -32,7 +33,8 @@ pub(crate) struct ServerArgs {
     #[arg(long = "override", value_name = "KEY=VALUE")]
     overrides: Vec<String>,
     /// Apply KAFKA_* variables and CLUSTER_ID as Apache Kafka's container image does. This is the
-    /// default without FILE. If KAFKA_PROCESS_ROLES is set, FILE is not read.
+    /// default without FILE. If KAFKA_PROCESS_ROLES is set, FILE gives only the default of
+    /// log.dirs.
     #[arg(long)]
     from_env: bool,
 }
@@ -51,6 +53,9 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
     let loggers = log_to_stderr(level, config.log_format);
     for warning in config.warnings() {
         warn!("{}", escape(&warning));
+    }
+    if volume::is_unset(&config) {
+        warn!("log.dirs is not set, so the data is in /tmp, which the system may clear");
     }
     if let Err(reason) = check_default_store(&config) {
         return fail(reason);

@@ -8,7 +8,7 @@ use ottla_core::config::properties;
 use super::{
     ServerArgs,
     environment::{MOUNTED_FILE, Variables},
-    unread,
+    unread, volume,
 };
 use crate::cli::config_file::{self, Host};
 
@@ -48,21 +48,30 @@ pub(super) fn load(args: &ServerArgs) -> Result<Loaded, String> {
     unread::reject_variables(&variables, unread::is_unapplied)?;
     let entries = variables.entries(config_file::read)?;
     let from_variables = entries.iter().map(|(key, value)| format!("{key}={value}"));
-    let overrides: Vec<_> = from_variables.chain(args.overrides.clone()).collect();
-    let config = if mounted.exists() {
-        config_file::load(Some(mounted), &overrides)?
-    } else if entries.contains_key("process.roles") {
-        // The variables are a whole configuration, so every other key has Kafka's default.
-        let loaded = BrokerConfig::load(Some(&[]), &overrides, &Host);
-        loaded.map_err(|error| format!("KAFKA_* variables: {error}"))?
-    } else {
-        config_file::load(args.file.as_deref(), &overrides)?
+    let mut overrides: Vec<_> = from_variables.chain(args.overrides.clone()).collect();
+    let load = |overrides: &[String]| {
+        if mounted.exists() {
+            config_file::load(Some(mounted), overrides)
+        } else if entries.contains_key("process.roles") {
+            // The variables are a whole configuration, so every other key has Kafka's default.
+            let loaded = BrokerConfig::load(Some(&[]), overrides, &Host);
+            loaded.map_err(|error| format!("KAFKA_* variables: {error}"))
+        } else {
+            config_file::load(args.file.as_deref(), overrides)
+        }
     };
+    let mut config = load(&overrides)?;
     let is_replaced = mounted.exists() || entries.contains_key("process.roles");
     let skipped = args
         .file
         .as_deref()
         .filter(|path| is_replaced && *path != mounted);
+    if volume::is_unset(&config)
+        && let Some(dirs) = volume::log_dirs(&variables, skipped)?
+    {
+        overrides.push(format!("log.dirs={dirs}"));
+        config = load(&overrides)?;
+    }
     let others = unread::FILES.map(Path::new).into_iter();
     let others = others.filter(|path| args.from_env && Some(*path) != args.file.as_deref());
     for path in skipped
