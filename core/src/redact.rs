@@ -48,9 +48,8 @@ fn value<'a>(kind: i8, key: &str, text: &'a str) -> Cow<'a, str> {
 
 /// Whether `text` is a URL with a user or a query.
 fn may_have_login(text: &str) -> bool {
-    text.split_once("://").is_some_and(|(scheme, rest)| {
-        scheme.trim().to_ascii_lowercase().starts_with("http") && rest.contains(['@', '?'])
-    })
+    text.split_once("://")
+        .is_some_and(|(_, rest)| rest.contains(['@', '?']))
 }
 
 fn hide(kind: i8, key: &str, text: &mut Option<Str>) {

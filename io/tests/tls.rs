@@ -312,3 +312,43 @@ fn client_with_two_keys_presents_the_one_whose_authority_the_server_names() {
         );
     }
 }
+
+#[test]
+fn open_connection_lasts_only_while_the_stores_trust_its_peer() {
+    const OTHER: &str = "truststore.location=self-signed.pem";
+    // The client's key, the change of the server and of the client, and the result.
+    for (key, changes, lasts) in [
+        (SERVER, ["client.auth=required", ""], true),
+        ("", [OTHER, ""], true),
+        ("", ["client.auth=required", ""], false),
+        (SERVER, ["client.auth=none", ""], false),
+        (SERVER, [OTHER, ""], false),
+        (SERVER, ["", OTHER], false),
+    ] {
+        let run = real::run(|io| async move {
+            let keys = [SERVER, key].map(|it| format!("{it} {TRUST} client.auth=requested"));
+            let server = load(&io, &keys[0]).await.unwrap();
+            let client = load(&io, &keys[1]).await.unwrap();
+            let listener = io
+                .net()
+                .listen((Ipv4Addr::LOCALHOST, 0).into())
+                .await
+                .unwrap();
+            let stream = io
+                .net()
+                .connect(listener.local_addr().unwrap())
+                .await
+                .unwrap();
+            let accepted = server.accept(listener.accept().await.unwrap().0);
+            let (accepted, connected) = join(accepted, client.connect("localhost", stream)).await;
+            let (mut accepted, mut connected) = (accepted.unwrap().0, connected.unwrap());
+            for ((tls, keys), change) in [server, client].iter().zip(keys).zip(changes) {
+                tls.replace_with(&load(&io, &format!("{keys} {change}")).await.unwrap());
+            }
+            connected.write_all(b"x").await?;
+            connected.flush().await?;
+            accepted.read_u8().await
+        });
+        assert_eq!(run.unwrap().is_ok(), lasts, "{key} {changes:?}");
+    }
+}

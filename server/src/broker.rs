@@ -17,7 +17,7 @@ use std::{
     sync::{Arc, Mutex, atomic::AtomicBool},
 };
 
-use ottla_core::{metadata::ConfigResource, replication::Throttle};
+use ottla_core::replication::Throttle;
 use ottla_io::Io;
 
 pub(crate) use self::{
@@ -120,11 +120,7 @@ impl<I: Io> Broker<I> {
     /// Fails if the metadata has a security setting for this node that Kafka would apply at a
     /// start, and Ottla would not.
     pub(crate) fn check_stored_security(&self) -> Result<(), String> {
-        let (settings, own) = (
-            &self.settings,
-            ConfigResource::broker(self.settings.node_id),
-        );
-        let stored = self.metadata.cache.image().configs(&own).clone();
+        let (settings, stored) = (&self.settings, self.metadata.own_configs());
         settings
             .security
             .check_dynamic(&settings.metadata.file, stored.iter())
@@ -132,8 +128,7 @@ impl<I: Io> Broker<I> {
 
     /// Applies changed TLS stores, and this node's dynamic TLS configuration.
     pub(crate) async fn reload_tls_stores(&self) {
-        let own = ConfigResource::broker(self.settings.node_id);
-        let dynamic = self.metadata.cache.image().configs(&own).clone();
+        let dynamic = || self.metadata.own_configs();
         Box::pin(self.listeners.reload(&self.io, &self.settings, &dynamic)).await;
     }
 }

@@ -286,12 +286,30 @@ impl BrokerConfig {
         !is_plain || self.is_secret(key)
     }
 
+    /// A key as reports may show it. A password that has slipped onto its own line parses as a key.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn displayable_key<'a>(&self, key: &'a str) -> &'a str {
+        let shown = ottla_core::config::properties::displayable_key(key);
+        let mut empty = self
+            .entries
+            .iter()
+            .filter(|it| it.1.is_empty())
+            .map(|it| it.0);
+        let is_password = |name| broker_key(name).is_some_and(|it| it.is_sensitive());
+        let is_stray = empty.any(|it| it == key || is_password(it) && !key.contains('.'));
+        match is_stray && shown == key && !is_known_key(key, &self.entries) {
+            true => "(a line without a value, or a value without its key)",
+            false => shown,
+        }
+    }
+
     /// All warnings about the configuration, one line each.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.file_warnings.clone();
         for key in &self.unknown_keys {
-            let key = ottla_core::config::properties::displayable_key(key);
+            let key = self.displayable_key(key);
             warnings.push(format!("an unknown configuration key is ignored: {key}"));
         }
         if !self.without_effect.is_empty() {

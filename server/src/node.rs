@@ -65,7 +65,9 @@ impl<I: Io> Broker<I> {
             connectors,
             ..settings.metadata.clone()
         };
-        let metadata = match Metadata::start(io.clone(), metadata, storage.clone()).await {
+        let security = Some((&listeners, &settings));
+        let started = Metadata::start_secured(io.clone(), metadata, storage.clone(), security);
+        let metadata = match started.await {
             Ok(metadata) => metadata,
             Err(error) => {
                 storage.shutdown().await;
@@ -189,8 +191,13 @@ impl<I: Io> Broker<I> {
 
     /// Binds the listeners. An advertised port of 0 is replaced with the bound port.
     async fn listen(self: &Arc<Self>) -> Result<(Network, Vec<Endpoint>), StartError> {
-        // The listeners of a cluster node check this once its metadata is current.
-        if self.metadata.raft.quorum().is_none() {
+        // A cluster node checks this once its metadata is current, but a controller listener
+        // cannot wait for that.
+        let mut listeners = self.settings.net.listeners.iter();
+        let is_controller = listeners.any(|it| it.is_for_controllers);
+        if self.metadata.raft.quorum().is_none()
+            || is_controller && self.settings.security.is_secured()
+        {
             self.check_stored_security().map_err(StartError::Security)?;
         }
         let network = Network::start(self).await?;

@@ -14,6 +14,7 @@
 //! inputs up to the machine's next snapshot.
 
 mod entry;
+mod export;
 mod format;
 mod machines;
 mod queue;
@@ -26,6 +27,8 @@ mod tap;
 mod tests;
 mod why;
 
+#[doc(hidden)]
+pub use self::export::export;
 pub use self::{
     entry::{MachineKind, MachineName, Stream, Writer},
     format::{BLOCK_HEADER_BYTES, Run},

@@ -11,11 +11,11 @@ use super::{
 };
 
 pub(super) struct Block<'a> {
-    header: BlockHeader,
-    crc: u32,
-    at: usize,
+    pub(super) header: BlockHeader,
+    pub(super) crc: u32,
+    pub(super) at: usize,
     /// The whole block, unless the file ends in it.
-    bytes: &'a [u8],
+    pub(super) bytes: &'a [u8],
 }
 
 /// The runs of a file, oldest first, each with its blocks in order. Adds a sentence to `problems`

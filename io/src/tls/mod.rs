@@ -4,6 +4,7 @@
 //! performs handshakes with them. rustls implements the protocol. The other modules read the
 //! formats that Java reads, and accept the certificates that Java accepts (docs/adr/0020).
 
+mod admission;
 mod asn1;
 mod certificate;
 mod identity;
@@ -22,7 +23,10 @@ mod verifier;
 
 use std::{
     fmt, io,
-    sync::{Arc, PoisonError, RwLock},
+    sync::{
+        Arc, PoisonError, RwLock,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use rustls::{
@@ -32,7 +36,9 @@ use rustls::{
     server::NoServerSessionStorage,
 };
 
-use self::{certificate::Certificate, identity::Identities, verifier::Verifier};
+use self::{
+    admission::Admission, certificate::Certificate, identity::Identities, verifier::Verifier,
+};
 pub use self::{
     settings::{ClientAuth, TlsFiles, TlsSettings},
     stream::Transport,
@@ -84,7 +90,11 @@ impl Context {
 /// The keys and trusted certificates of one listener or client. Clones share them, and see
 /// [`Tls::replace_with`].
 #[derive(Clone)]
-pub struct Tls(Arc<RwLock<Arc<Context>>>);
+pub struct Tls {
+    context: Arc<RwLock<Arc<Context>>>,
+    /// Increases after each change of the context.
+    version: Arc<AtomicU64>,
+}
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -130,11 +140,19 @@ impl Tls {
             settings: settings.clone(),
             is_suspended: false,
         };
-        Ok(Self(Arc::new(RwLock::new(Arc::new(context)))))
+        Ok(Self {
+            context: Arc::new(RwLock::new(Arc::new(context))),
+            version: Arc::default(),
+        })
     }
 
     fn context(&self) -> Arc<Context> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.context.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Arc<Context>)) {
+        change(&mut self.context.write().unwrap_or_else(PoisonError::into_inner));
+        self.version.fetch_add(1, Ordering::Release);
     }
 
     /// The subject of this side's first certificate in RFC 2253 form; `None` without a key store.
@@ -159,10 +177,11 @@ impl Tls {
         first.is_none_or(|it| it.claims.check_validity(now).is_ok())
     }
 
-    /// Uses the keys and certificates of `other` from the next handshake on.
+    /// Uses the keys and certificates of `other` from the next handshake on. An open connection
+    /// fails at its next read or write if `other` does not trust its peer.
     pub fn replace_with(&self, other: &Self) {
         let context = other.context();
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = context;
+        self.change(|own| *own = context);
     }
 
     /// Performs the server's handshake. Also returns the subject of the client's certificate, if it
@@ -174,11 +193,7 @@ impl Tls {
         &self,
         stream: S,
     ) -> Result<(Transport<S>, Option<String>), HandshakeError> {
-        if self.is_suspended() {
-            return Err(HandshakeError::Rejected(
-                "the listener's stores are unusable".into(),
-            ));
-        }
+        let admission = Admission::begin(self, None)?;
         let server = self.context().server.as_ref().map(|it| Arc::clone(&it.0));
         let server = server.ok_or_else(|| HandshakeError::Rejected("no key store".into()))?;
         let stream = tokio_rustls::TlsAcceptor::from(server)
@@ -192,7 +207,7 @@ impl Tls {
         let certificate = presented.map(|der| Certificate::parse(der)).transpose();
         let certificate = certificate.map_err(HandshakeError::Rejected)?;
         let subject = certificate.map(|certificate| certificate.subject);
-        Ok((Transport::tls(stream.into()), subject))
+        Ok((Transport::tls(stream.into(), admission), subject))
     }
 
     /// Performs the client's handshake with the server `host`. The caller must limit the time.
@@ -206,9 +221,11 @@ impl Tls {
     ) -> Result<Transport<S>, HandshakeError> {
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
         let name = name.map_err(|_| HandshakeError::Rejected("invalid host name".into()))?;
+        let admission = Admission::begin(self, Some(name.clone()))?;
         let connector = tokio_rustls::TlsConnector::from(Arc::clone(&self.context().client));
         Ok(Transport::tls(
             connector.connect(name, stream).await?.into(),
+            admission,
         ))
     }
 }

@@ -16,6 +16,10 @@ pub(super) fn parse(text: &str) -> Result<Store, String> {
         let parts = block.split_once("-----");
         let parts = parts.and_then(|(label, rest)| Some((label, rest.split_once("-----END ")?.0)));
         let (label, body) = parts.ok_or("a PEM block has no end")?;
+        // As in Kafka, a block can be commented out.
+        if body.trim_start().starts_with('#') {
+            continue;
+        }
         if body.contains("Proc-Type") {
             let hint = "convert it with `openssl pkcs8 -topk8`";
             return Err(format!("the key has OpenSSL's old encryption; {hint}"));
@@ -34,4 +38,14 @@ pub(super) fn parse(text: &str) -> Result<Store, String> {
         }
     }
     Ok(store)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn commented_out_certificate_is_not_trusted() {
+        let text = "# -----BEGIN CERTIFICATE-----\n# AQ==\n# -----END CERTIFICATE-----\n\
+            # New\n-----BEGIN CERTIFICATE-----\nAg==\n-----END CERTIFICATE-----";
+        assert_eq!(super::parse(text).unwrap().certificates, [(vec![2], true)]);
+    }
 }

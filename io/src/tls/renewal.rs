@@ -1,10 +1,6 @@
 //! What a node asks about new stores before it uses them.
 
-use std::{
-    collections::BTreeSet,
-    net::Ipv4Addr,
-    sync::{Arc, PoisonError},
-};
+use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
 use rustls::{ClientConnection, Connection, Error, ServerConnection, client::Resumption};
 
@@ -35,10 +31,9 @@ impl Tls {
         run().map_err(|error| TlsError(stream::describe(&error)))
     }
 
-    /// Rejects every client until [`Tls::replace_with`].
+    /// Rejects every peer until [`Tls::replace_with`].
     pub fn suspend(&self) {
-        let mut context = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        Arc::make_mut(&mut context).is_suspended = true;
+        self.change(|context| Arc::make_mut(context).is_suspended = true);
     }
 
     /// Whether [`Tls::suspend`] is in effect.
@@ -56,13 +51,8 @@ impl Tls {
     /// Whether the system's CAs decide which client certificates are admitted.
     #[must_use]
     pub fn admits_public_clients(&self) -> bool {
-        self.context().settings.client_auth != ClientAuth::None && !self.has_truststore()
-    }
-
-    /// Whether a trust store is configured.
-    #[must_use]
-    pub fn has_truststore(&self) -> bool {
-        !self.context().settings.truststore.is_empty()
+        self.context().settings.client_auth != ClientAuth::None
+            && self.context().settings.truststore.is_empty()
     }
 
     /// The subjects of all keys' certificates.

@@ -11,6 +11,7 @@ use rustls::{CertificateError, Error};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
+use super::admission::Admission;
 use crate::{Stream, range::FileRange};
 
 /// A connection after its TLS handshake, or a plaintext one. With TLS, written bytes may stay
@@ -19,7 +20,7 @@ pub struct Transport<S>(Layer<S>);
 
 enum Layer<S> {
     Plaintext(S),
-    Tls(Box<TlsStream<S>>),
+    Tls(Box<(TlsStream<S>, Admission)>),
 }
 
 impl<S> Transport<S> {
@@ -28,8 +29,8 @@ impl<S> Transport<S> {
         Self(Layer::Plaintext(stream))
     }
 
-    pub(super) fn tls(stream: TlsStream<S>) -> Self {
-        Self(Layer::Tls(Box::new(stream)))
+    pub(super) fn tls(stream: TlsStream<S>, admission: Admission) -> Self {
+        Self(Layer::Tls(Box::new((stream, admission))))
     }
 
     /// Whether the connection is encrypted.
@@ -40,7 +41,7 @@ impl<S> Transport<S> {
     fn socket(&self) -> &S {
         match &self.0 {
             Layer::Plaintext(stream) => stream,
-            Layer::Tls(stream) => stream.get_ref().0,
+            Layer::Tls(tls) => tls.0.get_ref().0,
         }
     }
 }
@@ -49,7 +50,11 @@ macro_rules! either {
     ($self:ident.$method:ident($($argument:expr),*)) => {
         match &mut $self.get_mut().0 {
             Layer::Plaintext(stream) => Pin::new(stream).$method($($argument),*),
-            Layer::Tls(stream) => Pin::new(&mut **stream).$method($($argument),*),
+            Layer::Tls(tls) => {
+                let (stream, admission) = &mut **tls;
+                admission.renew(stream.get_ref().1.peer_certificates().unwrap_or_default())?;
+                Pin::new(stream).$method($($argument),*)
+            }
         }
     };
 }
@@ -121,14 +126,14 @@ impl<S: Stream> Stream for Transport<S> {
     ) -> Poll<io::Result<usize>> {
         match &mut self.0 {
             Layer::Plaintext(stream) => stream.poll_send_range(cx, range),
-            Layer::Tls(stream) => range.poll_copy_to(&mut **stream, cx),
+            Layer::Tls(_) => range.poll_copy_to(self, cx),
         }
     }
 
     fn reset(self) {
         match self.0 {
             Layer::Plaintext(stream) => stream.reset(),
-            Layer::Tls(stream) => match *stream {
+            Layer::Tls(tls) => match tls.0 {
                 TlsStream::Client(stream) => stream.into_inner().0.reset(),
                 TlsStream::Server(stream) => stream.into_inner().0.reset(),
             },

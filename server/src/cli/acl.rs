@@ -103,6 +103,7 @@ pub(crate) fn run(args: AclArgs) -> ExitCode {
             }
             AclCommand::Create(selection) => {
                 let acls = selection.acls()?;
+                selection.warn_of_odd_principals();
                 admin.create_acls(&acls).await?;
                 print(&acls, false)
             }
@@ -148,6 +149,19 @@ impl Selection {
             .cluster
             .then(|| (ResourceType::CLUSTER, CLUSTER_NAME.into()));
         named.chain(cluster).collect()
+    }
+
+    /// Such an ACL is valid, but probably matches nobody.
+    fn warn_of_odd_principals(&self) {
+        for (_, principal) in self.principals() {
+            if !principal.starts_with("User:")
+                || principal.contains(',') && !principal.contains('=')
+            {
+                tool::warn(&format!(
+                    "{principal} may match nobody: give each user as its own User:NAME"
+                ));
+            }
+        }
     }
 
     fn principals(&self) -> Vec<(Permission, Str)> {

@@ -2,10 +2,7 @@
 
 use std::path::Path;
 
-use ottla_core::{
-    config::listeners::SecurityProtocol,
-    security::jvm::{self, Jvm, Layer, TRUST_STORE},
-};
+use ottla_core::security::jvm::{self, Jvm, Layer, TRUST_STORE};
 
 use super::{
     BrokerConfig, Environment, SecuritySettings, environment::is_absent, providers::PROVIDERS,
@@ -55,9 +52,9 @@ impl BrokerConfig {
             }
         }
         let protocols = self.security.protocols.clone();
-        for (name, protocol) in protocols.iter().filter(|(_, protocol)| protocol.has_tls()) {
+        for (name, _) in protocols.iter().filter(|(_, protocol)| protocol.has_tls()) {
             jvm.check(Layer::Tls)?;
-            warnings.extend(self.add_trust_store(&jvm, &host, name, *protocol));
+            self.add_trust_store(&jvm, name);
         }
         if protocols.values().any(|protocol| protocol.has_sasl()) {
             jvm.check(Layer::Sasl)?;
@@ -76,36 +73,17 @@ impl BrokerConfig {
         Ok(())
     }
 
-    /// Gives the JVM's trust store to a listener that has none. Returns a warning if the listener
-    /// is left to accept client certificates from a default set of CAs.
-    fn add_trust_store(
-        &mut self,
-        jvm: &Jvm,
-        host: &Host<'_>,
-        name: &str,
-        protocol: SecurityProtocol,
-    ) -> Option<String> {
+    /// Gives the JVM's trust store to a listener that has none.
+    fn add_trust_store(&mut self, jvm: &Jvm, name: &str) {
         let prefixed = |key: &str| format!("listener.name.{}.{key}", name.to_lowercase());
         let own = |key: &str| self.entries.get(&prefixed(key));
         let get = |key: &str| own(key).or(self.entries.get(key)).cloned();
-        let installed = jvm.existing(host, "${java.home}/lib/security/cacerts");
-        let (mut store, key) = (jvm.trust_store(&get)?, "ssl.client.auth");
-        let client_auth = get(key).filter(|_| !protocol.has_sasl() || own(key).is_some());
-        let mut warning = None;
-        if store.is_empty() && client_auth.is_some_and(|it| !it.eq_ignore_ascii_case("none")) {
-            store.extend(Some("ssl.truststore.location").zip(installed.as_deref()));
-            warning = Some(format!(
-                "listener {name} accepts client certificates from every CA of {}; set \
-                 ssl.truststore.location",
-                installed.as_deref().unwrap_or("the system")
-            ));
-        }
+        let store = jvm.trust_store(&get).unwrap_or_default();
         self.entries.extend(
             store
                 .into_iter()
                 .map(|(key, value)| (prefixed(key), value.to_owned())),
         );
-        warning
     }
 }
 

@@ -1,9 +1,9 @@
 //! Finds what editors and typing habits leave in keys and values: another letter case, quotes,
 //! invisible characters and trailing comments. Java's format treats all of these as literal text.
 
-use ottla_core::config::Entries;
+use ottla_core::config::{BROKER_KEYS, Entries, broker_key};
 
-use super::{ConfigError, is_known_key};
+use super::{ConfigError, is_known_key, own_keys, security::AUTHORIZER_KEYS};
 
 fn is_quote(character: char) -> bool {
     matches!(character, '"' | '\'' | '`' | '«' | '»' | '‘'..='‟')
@@ -54,6 +54,7 @@ pub(super) fn check_keys(entries: &Entries) -> Result<Vec<String>, ConfigError> 
     let mut warnings = Vec::new();
     for (key, value) in entries {
         if is_known_key(key, entries) {
+            check_joined_lines(key, value)?;
             continue;
         }
         // An invisible character before a space is parsed as the key, and the line as its value.
@@ -79,6 +80,31 @@ pub(super) fn check_keys(entries: &Entries) -> Result<Vec<String>, ConfigError> 
         warnings.push(error.to_string());
     }
     Ok(warnings)
+}
+
+/// Rejects a public value that has swallowed the line of a password, which reports would then show.
+fn check_joined_lines(key: &str, value: &str) -> Result<(), ConfigError> {
+    let is_public = broker_key(key).is_some_and(|it| !it.is_sensitive())
+        || own_keys::KEYS.contains(&key)
+        || AUTHORIZER_KEYS.contains(&key);
+    let is_set = |name: &str| {
+        value
+            .split(name)
+            .skip(1)
+            .any(|it| it.trim_start().starts_with('='))
+    };
+    match BROKER_KEYS
+        .iter()
+        .find(|it| is_public && it.is_sensitive() && is_set(it.name))
+    {
+        Some(secret) => Err(ConfigError::Security {
+            cause: format!(
+                "the value of {key} includes the line of {}: remove the backslash before it",
+                secret.name
+            ),
+        }),
+        None => Ok(()),
+    }
 }
 
 /// Describes text in a trimmed value that its author probably did not mean to be part of it.

@@ -71,10 +71,11 @@ const IMPLEMENTATIONS: [(&str, &[&str]); 14] = [
 
 /// The prefixes of security keys, in Kafka and in its distributions. A plugin's own keys are not
 /// among them, because the key that loads a security plugin is rejected.
-const NAMESPACES: [&str; 20] = [
+const NAMESPACES: [&str; 21] = [
     "allow.everyone",
     "authori",
     "broker.users",
+    "client.auth",
     "confluent.authorizer.",
     "confluent.security.",
     "delegation.token.",
@@ -103,6 +104,20 @@ const CLIENT_KEYS: [&str; 5] = [
     "security.protocol",
 ];
 
+/// Keys without which a listener admits more clients, and no error shows it.
+const RESTRICTIONS: [&str; 6] = [
+    "sasl.enabled.mechanisms",
+    "sasl.oauthbearer.expected.audience",
+    "sasl.oauthbearer.expected.issuer",
+    "ssl.client.auth",
+    "ssl.truststore.certificates",
+    "ssl.truststore.location",
+];
+
+const NO_LISTENER: &str = "names no listener of this node; use a listener's name in lower case";
+const NO_KEY: &str = "looks like a security setting, but is not a key of Kafka's brokers; correct \
+    or remove it";
+
 impl SecuritySettings {
     /// Checks the entries of the file.
     pub(super) fn reject_unapplied(&self, entries: &Entries) -> Result<(), ConfigError> {
@@ -119,8 +134,9 @@ impl SecuritySettings {
             } else if lower != *key && self.reads(&lower) {
                 "has no effect unless it is in lower case"
             } else if !is_known_key(key, entries) && is_about_security(&lower) {
-                "looks like a security setting, but is not a key of Kafka's brokers; correct or \
-                 remove it"
+                NO_KEY
+            } else if self.is_misaddressed(key, entries) {
+                NO_LISTENER
             } else if key == "delegation.token.secret.key" && is_placeholder(value.trim()) {
                 "is an unresolved placeholder; use config.providers"
             } else {
@@ -131,6 +147,50 @@ impl SecuritySettings {
             });
         }
         Ok(())
+    }
+
+    /// The listener and the rest of a key that restricts a listener which this node lacks.
+    fn foreign_restriction<'a>(&self, key: &'a str) -> Option<(&'a str, &'a str)> {
+        let (listener, rest) = key.strip_prefix("listener.name.")?.split_once('.')?;
+        let is_own = self
+            .protocols
+            .keys()
+            .any(|it| it.to_lowercase() == listener);
+        (!is_own && RESTRICTIONS.contains(&broker_key(key)?.name)).then_some((listener, rest))
+    }
+
+    /// Whether such a key may be meant for a listener of this node. Nodes with different listeners
+    /// may share a file, whose protocol map then has all their names.
+    fn is_misaddressed(&self, key: &str, file: &Entries) -> bool {
+        let Some((listener, rest)) = self.foreign_restriction(key) else {
+            return false;
+        };
+        let (map, roles) = ("listener.security.protocol.map", file.get("process.roles"));
+        let is_broker = roles.is_none_or(|it| it.contains("broker"));
+        let pairs = file.get(map).into_iter().flat_map(|it| it.split(','));
+        // Many maps have `SSL:SSL` without such a listener.
+        let is_declared =
+            pairs
+                .filter_map(|it| it.trim().split_once(':'))
+                .any(|(name, protocol)| {
+                    name.eq_ignore_ascii_case(listener) && !(is_broker && name == protocol)
+                });
+        let lacks_it = |name: &String| {
+            let own = format!("listener.name.{}.{rest}", name.to_lowercase());
+            self.reads(&own) && !file.contains_key(&own)
+        };
+        !is_declared && file.get(rest) != file.get(key) && self.protocols.keys().any(lacks_it)
+    }
+
+    /// Checks a key that a request sets for this node.
+    pub(crate) fn check_new_key(&self, file: &Entries, key: &str) -> Result<(), String> {
+        if self.foreign_restriction(key).is_some() {
+            Err(format!("{key} {NO_LISTENER}"))
+        } else if !is_known_key(key, file) && is_about_security(&key.to_lowercase()) {
+            Err(format!("{key} {NO_KEY}"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks dynamic entries of this node. One that only the file can set must agree with `file`.
@@ -218,6 +278,51 @@ mod tests {
         ] {
             let error = read(line).unwrap_err().to_string();
             assert!(error.contains(line.split('=').next().unwrap()), "{error}");
+        }
+    }
+
+    #[test]
+    fn restriction_of_a_missing_listener_is_rejected_unless_other_nodes_have_it() {
+        let config = read("").unwrap();
+        for (key, is_accepted) in [
+            ("sasl_ssl.ssl.client.auth", true),
+            ("sasl_ssl.client.auth", false),
+            ("SASL_SSL.ssl.client.auth", false),
+            ("ssl.ssl.client.auth", false),
+            ("ext.ssl.truststore.location", false),
+        ] {
+            let key = format!("listener.name.{key}");
+            let dynamic = config.security.check_new_key(&config.entries, &key);
+            let file = read(&format!("{key}=required"));
+            assert_eq!([file.is_ok(), dynamic.is_ok()], [is_accepted; 2], "{key}");
+        }
+        let map = "listener.security.protocol.map=SASL_SSL:SASL_SSL,EXT:SSL";
+        assert!(
+            read(&format!(
+                "{map}\nlistener.name.ext.ssl.client.auth=required"
+            ))
+            .is_ok()
+        );
+    }
+
+    #[test]
+    fn password_on_the_wrong_line_is_in_no_message() {
+        for text in [
+            "ssl.key.password=\n my.XXX",
+            "ssl.key.password=\n XXX:a",
+            "ssl.key.passwordXXX",
+        ] {
+            let warnings = read(text).unwrap().warnings().concat();
+            assert!(
+                warnings.contains("is ignored") && !warnings.contains("XXX"),
+                "{warnings}"
+            );
+        }
+        for key in ["broker.rack", "num.partitions", "super.users"] {
+            let error = read(&format!("{key}=1\\\nssl.key.password = XXX"))
+                .unwrap_err()
+                .to_string();
+            assert!(error.contains(key) && !error.contains("XXX"), "{error}");
         }
     }
 

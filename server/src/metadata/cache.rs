@@ -14,9 +14,9 @@ use ottla_core::{
     metadata::{ConfigResource, MetadataDelta, MetadataImage},
 };
 use ottla_wire::Str;
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, watch};
 
-use super::MetadataSettings;
+use super::{MetadataSettings, credentials::LoggedCredentials};
 
 /// A committed metadata change that this node has applied.
 #[derive(Clone, Debug)]
@@ -39,6 +39,9 @@ pub struct MetadataCache {
     cluster_id: Str,
     pub(super) image: RwLock<MetadataImage>,
     applied: AtomicI64,
+    advanced: watch::Sender<()>,
+    /// Kept on a secured node until the image has the same records.
+    logged_credentials: Mutex<Option<LoggedCredentials>>,
     reconciled: AtomicI64,
     is_live: AtomicBool,
     has_skipped_records: AtomicBool,
@@ -61,6 +64,8 @@ impl MetadataCache {
             has_quotas: AtomicBool::new(has_quotas(&image)),
             image: RwLock::new(image),
             applied: AtomicI64::new(applied),
+            advanced: watch::channel(()).0,
+            logged_credentials: Mutex::default(),
             reconciled: AtomicI64::new(applied),
             has_skipped_records: AtomicBool::new(false),
             is_live: AtomicBool::new(false),
@@ -207,6 +212,19 @@ impl MetadataCache {
         self.has_quotas
             .store(has_quotas(&self.image()), Ordering::Relaxed);
         self.applied.store(offset, Ordering::Release);
+        self.logged_credentials().take_if(|it| it.end <= offset + 1);
+        self.advanced.send_replace(());
+    }
+
+    /// Changes with the image, also during start-up and on a node without the broker role.
+    pub(crate) fn watch_image(&self) -> watch::Receiver<()> {
+        self.advanced.subscribe()
+    }
+
+    pub(super) fn logged_credentials(&self) -> MutexGuard<'_, Option<LoggedCredentials>> {
+        self.logged_credentials
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether the cluster has any client quota. Without one, requests skip all measuring.

@@ -8,7 +8,7 @@ use std::{
 };
 
 use ottla_core::{
-    metadata::MetadataImage,
+    metadata::{ConfigResource, MetadataImage},
     quorum::{
         ElectionState, LogEnd, ReplicaKey, VoterHistory,
         start::{Refusal, Start, Trust},
@@ -21,6 +21,7 @@ use super::{
     BrokerStatus, ClusterSettings, Metadata, MetadataCache, MetadataSettings, StartError,
     controller_client,
     controller_driver::{Driver, Member},
+    credentials::LoggedCredentials,
     damaged_log::set_aside_if_damaged,
     format::{BootstrapSettings, InitialVoters},
     load::{Loaded, load_bootstrap, load_snapshot, log_voters},
@@ -29,13 +30,19 @@ use super::{
     start::{directory_id, format, random_uuid, read_quorum_state, registration},
 };
 use crate::{
+    config::SecuritySettings,
     quorum::{
         AutoJoinSettings, CommitPoint, LocalState, METADATA_PARTITION_DIR, QUORUM_STATE, Quorum,
         QuorumSettings, QuorumState, RaftManager, Voters, find_founded, is_running,
         metadata_partition, stored_topics,
     },
+    security::Listeners,
+    settings::BrokerSettings,
     storage::{Leadership, PartitionHandle, Storage},
 };
+
+/// A node's listeners, and the settings that they were opened with.
+pub(super) type Security<'a> = (&'a Listeners, &'a BrokerSettings);
 
 /// Loads the latest snapshot and starts the quorum and metadata tasks. The log is replayed later,
 /// once it is known to be committed.
@@ -44,24 +51,24 @@ pub(super) async fn join<I: Io>(
     settings: Arc<MetadataSettings>,
     cluster: &ClusterSettings,
     storage: Storage<I>,
+    security: Option<Security<'_>>,
 ) -> Result<Metadata<I>, StartError> {
     let dir = settings.metadata_log_dir.join(METADATA_PARTITION_DIR);
     let directory_id = directory_id(&io, settings.metadata_log_dir.clone()).await?;
     set_aside_if_damaged(&io, &settings, cluster, &storage, &dir).await?;
     format(&io, &settings, directory_id, &without_voters()).await?;
     let stored = read_quorum_state(&io, &dir).await?;
-    let log = open_log(
-        &storage,
-        &settings,
-        stored.as_ref().map_or(0, |it| it.leader_epoch),
-    )
-    .await?;
+    let known_epoch = stored.as_ref().map_or(0, |it| it.leader_epoch);
+    let log = open_log(&storage, &settings, known_epoch).await?;
     let controller = || settings.new_controller();
     let (controller, loaded) = load_snapshot(&io, dir.clone(), controller).await?;
     let bootstrap = load_bootstrap(&io, &settings.metadata_log_dir).await?;
 
     let status = BrokerStatus::new(registration(&io, &settings, &storage).await?, false);
-    let history = history(&settings, cluster, &loaded, &log, &dir).await?;
+    let mut credentials = credentials_of(security, controller.image(), &loaded);
+    let stored_log = (&log, credentials.as_mut());
+    let history = history(&settings, cluster, &loaded, stored_log, &dir).await?;
+    apply_stores(&io, security, credentials.as_ref()).await;
     let quorum = quorum_settings(
         &settings,
         cluster,
@@ -105,12 +112,9 @@ pub(super) async fn join<I: Io>(
     let cluster_id = Str::from(storage.cluster_id());
     // Clients are not served from this image until the node has caught up.
     let image = MetadataImage::clone(controller.image());
-    let cache = MetadataCache::new(
-        Arc::clone(&settings),
-        cluster_id,
-        image,
-        loaded.next_offset - 1,
-    );
+    let applied = loaded.next_offset - 1;
+    let cache = MetadataCache::new(Arc::clone(&settings), cluster_id, image, applied);
+    *cache.logged_credentials() = credentials;
     let (metadata, receiver) = Metadata::new(cache, RaftManager::of_quorum(quorum.clone()), status);
     let mut driver = Driver::new(
         io.clone(),
@@ -126,23 +130,61 @@ pub(super) async fn join<I: Io>(
     if cluster.roles.controller {
         let (is_named, joins) = (cluster.is_named, cluster.joins_quorum);
         let entry = AutoJoinSettings { is_named, joins };
-        let announce = announce(io.clone(), metadata.clone(), quorum, entry);
+        let security = security.map(|it| it.1.security.clone());
+        let announce = announce(io.clone(), metadata.clone(), quorum, entry, security);
         io.spawn_detached("announce-controller", Box::pin(announce));
     }
     Ok(metadata)
 }
 
+/// The credentials in the snapshot; `None` on a node that has only plaintext listeners.
+fn credentials_of(
+    security: Option<Security<'_>>,
+    image: &MetadataImage,
+    loaded: &Loaded,
+) -> Option<LoggedCredentials> {
+    let is_secured = security.is_some_and(|it| it.1.security.is_secured());
+    is_secured.then(|| LoggedCredentials {
+        image: image.clone(),
+        end: loaded.next_offset,
+    })
+}
+
+async fn apply_stores<I: Io>(
+    io: &I,
+    security: Option<Security<'_>>,
+    credentials: Option<&LoggedCredentials>,
+) {
+    if let Some(((listeners, settings), logged)) = security.zip(credentials) {
+        let dynamic = logged
+            .image
+            .configs(&ConfigResource::broker(settings.node_id));
+        Box::pin(listeners.reload(io, settings, &|| dynamic.clone())).await;
+    }
+}
+
 /// How often a starting controller checks whether it has caught up.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Maintains this controller's registration and voter entry, unless a live process has them.
-async fn announce<I: Io>(io: I, metadata: Metadata<I>, quorum: Quorum<I>, entry: AutoJoinSettings) {
+/// Maintains this controller's registration and voter entry, unless a live process has them, or the
+/// metadata has a security setting that this node does not apply.
+async fn announce<I: Io>(
+    io: I,
+    metadata: Metadata<I>,
+    quorum: Quorum<I>,
+    entry: AutoJoinSettings,
+    security: Option<SecuritySettings>,
+) {
     let cache = &metadata.cache;
     while cache.applied_offset() + 1 < quorum.first_high_watermark() {
         if quorum.is_stopped() {
             return;
         }
         io.sleep(CATCH_UP_POLL_INTERVAL).await;
+    }
+    let (file, stored) = (&cache.settings().file, metadata.own_configs());
+    if let Some(Err(cause)) = security.map(|it| it.check_dynamic(file, stored.iter())) {
+        return metadata.status.fail(cause);
     }
     let registered = {
         let (image, settings) = (cache.image(), cache.settings());
@@ -270,11 +312,11 @@ async fn history<I: Io>(
     settings: &MetadataSettings,
     cluster: &ClusterSettings,
     loaded: &Loaded,
-    log: &PartitionHandle<I>,
+    (log, credentials): (&PartitionHandle<I>, Option<&mut LoggedCredentials>),
     dir: &Path,
 ) -> Result<VoterHistory<Arc<Voters>>, StartError> {
     let (node_id, configured) = (settings.node_id, &settings.configured_voters);
-    let voter_records = log_voters(log, dir, loaded.next_offset).await?;
+    let voter_records = log_voters(log, dir, loaded.next_offset, credentials).await?;
     let is_stored = loaded.voters.is_some() || !voter_records.is_empty();
     let listener = &settings.controller.name;
     let first = Voters::initial(loaded.voters.clone(), configured, listener);

@@ -18,7 +18,7 @@ use ottla_wire::{
     records::{ControlRecord, batches},
 };
 
-use super::format::BOOTSTRAP;
+use super::{credentials::LoggedCredentials, format::BOOTSTRAP};
 use crate::{
     quorum::{
         DecodeBatchError, LogRecord, PART_SUFFIX, SnapshotId, decode_batches, list_snapshots,
@@ -220,11 +220,12 @@ pub(super) async fn load_snapshot<I: Io>(
 }
 
 /// The VotersRecords in the log from `from` on. Uncommitted ones are included, because they are in
-/// effect too.
+/// effect too. The same pass completes `credentials`.
 pub(super) async fn log_voters<I: Io>(
     log: &PartitionHandle<I>,
     dir: &Path,
     from: i64,
+    mut credentials: Option<&mut LoggedCredentials>,
 ) -> Result<Vec<(i64, VotersRecord)>, LoadError> {
     let offline = || LoadError::Offline(dir.to_owned());
     let offsets = log.offsets_if_open().ok_or_else(offline)?;
@@ -233,6 +234,10 @@ pub(super) async fn log_voters<I: Io>(
     while next < offsets.log_end {
         let bytes = log.read_from(next, READ_BYTES, Isolation::LogEnd).await?;
         voter_records.extend(voters_records(&bytes));
+        if let Some(credentials) = &mut credentials {
+            let added = credentials.add(bytes.clone());
+            added.map_err(|error| BatchFailure::Decode(error).at(dir.to_owned()))?;
+        }
         let Some(last) = batches(bytes).map_while(Result::ok).last() else {
             break;
         };

@@ -29,6 +29,7 @@ mod changes;
 pub(crate) mod config_warnings;
 mod controller_client;
 mod controller_driver;
+mod credentials;
 mod damaged_log;
 mod format;
 mod join;

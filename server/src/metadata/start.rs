@@ -14,7 +14,7 @@ use super::{
     BrokerStatus, Metadata, MetadataCache, MetadataSettings, controller_client,
     controller_driver::{DriveError, Driver},
     format::{BootstrapSettings, FormatSettings, format_if_needed},
-    join::join,
+    join::{Security, join},
     load::{LoadError, Loaded, load_bootstrap, load_log, load_snapshot},
     partition_config::metadata_partition_config,
     publish::Publisher,
@@ -145,9 +145,19 @@ impl<I: Io> Metadata<I> {
         settings: MetadataSettings,
         storage: Storage<I>,
     ) -> Result<Self, StartError> {
+        Self::start_secured(io, settings, storage, None).await
+    }
+
+    /// As [`Metadata::start`]. A cluster node applies its stored TLS settings before it connects.
+    pub(crate) async fn start_secured(
+        io: I,
+        settings: MetadataSettings,
+        storage: Storage<I>,
+        security: Option<Security<'_>>,
+    ) -> Result<Self, StartError> {
         let settings = Arc::new(settings);
         if let Some(cluster) = &settings.cluster {
-            return join(io, Arc::clone(&settings), cluster, storage).await;
+            return join(io, Arc::clone(&settings), cluster, storage, security).await;
         }
         let configured = settings.configured_voters.iter();
         check_only_voter(settings.node_id, configured.map(|v| v.key.id).collect())?;

@@ -4,7 +4,6 @@ use std::net::IpAddr;
 
 use ottla_core::{
     limits::{AUTHENTICATION_TIMEOUT, KEYSTORE_CHECK_INTERVAL},
-    metadata::ConfigResource,
     quota::Limit,
     security::Principal,
 };
@@ -79,17 +78,13 @@ pub(super) async fn secure<I: Io, S: Stream>(
 
 /// Applies changes of the TLS stores: of their files, and of this node's dynamic configuration.
 pub(super) async fn watch_stores<I: Io>(broker: &Broker<I>) {
-    let mut changes = broker.metadata.cache.subscribe();
-    let own = ConfigResource::broker(broker.settings.node_id);
+    let metadata = &broker.metadata;
+    let mut image = metadata.cache.watch_image();
     loop {
+        let applied = metadata.own_configs();
         broker.reload_tls_stores().await;
-        let changed = async {
-            while changes
-                .recv()
-                .await
-                .is_ok_and(|it| !it.delta.configs.contains(&own))
-            {}
-        };
+        let changed =
+            async { while metadata.own_configs() == applied && image.changed().await.is_ok() {} };
         broker.io.timeout(KEYSTORE_CHECK_INTERVAL, changed).await;
     }
 }

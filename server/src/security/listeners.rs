@@ -91,7 +91,12 @@ impl Listeners {
 
     /// Applies changed stores, and this node's dynamic configuration `dynamic`. A listener whose
     /// new stores are unusable keeps its old ones.
-    pub(crate) async fn reload<I: Io>(&self, io: &I, settings: &BrokerSettings, dynamic: &Entries) {
+    pub(crate) async fn reload<I: Io>(
+        &self,
+        io: &I,
+        settings: &BrokerSettings,
+        dynamic: &(dyn Fn() -> Entries + Sync),
+    ) {
         for listener in self.with_tls() {
             listener.reload(io, settings, dynamic).await;
         }

@@ -217,19 +217,13 @@ impl<I: Io> Verifier for NodeVerifier<I> {
             }
             _ => self
                 .metadata
-                .cache
-                .image()
-                .scram_credential(user, mechanism),
+                .with_credentials(|it| it.scram_credential(user, mechanism)),
         }
     }
 
     fn delegation_token(&self, id: &str) -> Option<DelegationToken> {
         self.metadata
-            .cache
-            .image()
-            .delegation_tokens()
-            .get(id)
-            .cloned()
+            .with_credentials(|it| it.delegation_tokens().get(id).cloned())
     }
 
     fn verify_jwt(&self, token: &str) -> Result<Claims, String> {

@@ -16,6 +16,11 @@ use tracing::{info, warn};
 use super::keys::{self, ListenerKeys};
 use crate::settings::BrokerSettings;
 
+/// Kafka admits such clients, although anybody can get a certificate from a public CA.
+const NO_TRUST_STORE: &str = "ssl.client.auth needs a trust store, or every public CA could \
+    admit clients. Set ssl.truststore.location or -Djavax.net.ssl.trustStore to the clients' CAs, \
+    or to the system's bundle or Java's cacerts if you trust all of those";
+
 /// The last read of the stores. Only a change is acted on, so each problem is logged once.
 struct LastRead {
     files: Result<TlsFiles, String>,
@@ -32,6 +37,8 @@ pub(crate) struct TlsListener {
     pub(crate) rules: PrincipalRules,
     /// Whether nodes connect to each other with these stores.
     connects_nodes: bool,
+    /// False if this node only connects to the listener of other nodes.
+    is_bound: bool,
     last_read: Mutex<LastRead>,
 }
 
@@ -49,6 +56,9 @@ impl TlsListener {
         let tls = decode(io, files.clone()).await?;
         if is_bound && tls.subject().is_none() {
             return Err("TLS needs ssl.keystore.location or ssl.keystore.key".to_owned());
+        }
+        if is_bound && tls.admits_public_clients() {
+            return Err(NO_TRUST_STORE.to_owned());
         }
         if !tls.is_valid_at(io.now().wall.0 / 1000) {
             warn!(
@@ -72,6 +82,7 @@ impl TlsListener {
             tls,
             rules,
             connects_nodes: replicates || controls,
+            is_bound,
             last_read: Mutex::new(LastRead {
                 files: Ok(files),
                 early: None,
@@ -86,8 +97,15 @@ impl TlsListener {
         key.is_some_and(|key| TlsSettings::KEYS.contains(&key))
     }
 
-    pub(super) async fn reload<I: Io>(&self, io: &I, settings: &BrokerSettings, dynamic: &Entries) {
+    pub(super) async fn reload<I: Io>(
+        &self,
+        io: &I,
+        settings: &BrokerSettings,
+        dynamic: &(dyn Fn() -> Entries + Sync),
+    ) {
         let mut last_read = self.last_read.lock().await;
+        // Read under the lock, or a concurrent reload could bring back older entries.
+        let dynamic = &dynamic();
         let read = self.read(io, settings, dynamic).await;
         let now = io.now().wall.0 / 1000;
         let is_due = last_read
@@ -98,10 +116,9 @@ impl TlsListener {
         trust.retain(|key, _| {
             self.owns(key) && (key.contains(".truststore.") || key.ends_with(".client.auth"))
         });
-        if read == last_read.files && !is_due {
-            if read.is_ok() && !self.tls.is_suspended() {
-                last_read.trust = trust;
-            }
+        // The same error may now hide another trust store.
+        let is_settled = trust == last_read.trust || self.tls.is_suspended();
+        if read == last_read.files && !is_due && is_settled {
             return;
         }
         (last_read.files, last_read.early) = (read.clone(), None);
@@ -206,8 +223,8 @@ impl TlsListener {
             .all(|name| names.contains(name));
         let problem = if old.subject().is_some() && new.subject().is_none() {
             "the key store cannot be removed"
-        } else if old.has_truststore() && new.admits_public_clients() {
-            "the trust store cannot be removed while ssl.client.auth asks for certificates"
+        } else if self.is_bound && new.admits_public_clients() {
+            NO_TRUST_STORE
         } else if subjects(&old) != subjects(&new) && !keys.flag("ssl.allow.dn.changes") {
             "the new certificate has another subject, and ssl.allow.dn.changes is false"
         } else if !keeps_names && !keys.flag("ssl.allow.san.changes") {

@@ -37,6 +37,7 @@ mod raw;
 mod recorder;
 mod security_settings;
 mod services;
+mod stored_trust;
 mod upgrade;
 mod voters;
 mod zero_copy;

@@ -334,3 +334,23 @@ fn recording_of_an_earlier_release_replays_whole() {
         "{report}"
     );
 }
+
+#[test]
+fn bundle_needs_no_log_directory_and_takes_only_the_entries_of_a_recording() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    write_properties(dir, "PLAINTEXT://127.0.0.1:1", "");
+    assert!(
+        ok(dir, "debug bundle server.properties -o a.tar.gz").contains("ottla-recording: missing")
+    );
+    let released = include_bytes!("../fixtures/released/recording-cb0bf6a7");
+    fs::create_dir(dir.join("ottla-data")).unwrap();
+    fs::write(dir.join(RECORDING), [released, SECRET.as_bytes()].concat()).unwrap();
+    ok(dir, "debug bundle server.properties -o b.tar.gz");
+    let (mut bundle, file) = (Vec::new(), fs::File::open(dir.join("b.tar.gz")).unwrap());
+    flate2::read::GzDecoder::new(file)
+        .read_to_end(&mut bundle)
+        .unwrap();
+    assert!(!contains(&bundle, SECRET.as_bytes()));
+    assert!(ok(dir, "replay b.tar.gz").contains("81 inputs replayed"));
+}

@@ -35,7 +35,11 @@ fn client(port: u16, words: &str) -> Command {
 #[test]
 fn variable_that_would_be_ignored_stops_the_node_and_is_named() {
     let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join("file"), "node.id=1").unwrap();
+    fs::write(
+        dir.path().join("file"),
+        "super.users=User:a;User:b\nlistener.name.a.plain.sasl.jaas.config=old",
+    )
+    .unwrap();
     for (words, name, value) in [
         (&[][..], "KAFKA_CFG_LISTENERS", "hunter2"),
         (&[], "KAFKA_CLIENT_PASSWORDS", "hunter2"),
@@ -51,6 +55,12 @@ fn variable_that_would_be_ignored_stops_the_node_and_is_named() {
         ),
         (&["--from-env"], "KAFKA_OPTS_FILE", "hunter2"),
         (&["--from-env"], "ALLOW_PLAINTEXT_LISTENER", "no"),
+        (&["file"], "KAFKA_SUPER_USERS", "User:a"),
+        (
+            &["file"],
+            "KAFKA_LISTENER_NAME_A_PLAIN_SASL_JAAS_CONFIG",
+            "hunter2",
+        ),
         (&["file"], "KAFKA_AUTHORIZER_CLASS_NAME", AUTHORIZER),
         (
             &["file"],

@@ -20,7 +20,10 @@ use flate2::{Compression, write::GzEncoder};
 use jiff::Timestamp;
 use ottla::config::BrokerConfig;
 use ottla_client::text::escape;
-use ottla_core::{recorder::FILE_NAME, security::jaas};
+use ottla_core::{
+    recorder::{self, FILE_NAME},
+    security::jaas,
+};
 
 use super::{
     secrets::{HIDDEN, Secrets},
@@ -80,7 +83,7 @@ pub(crate) fn run(args: DebugArgs) -> ExitCode {
 fn bundle(args: &BundleArgs) -> Result<(), Failure> {
     let config = args.node.load()?;
     let dir = &config.metadata_log_dir;
-    if !dir.is_dir() {
+    if !dir.is_dir() && args.node.config.is_none() {
         let failure = Failure::new(format!("{}: no such log directory", dir.display()));
         return Err(failure.hint("name the node's properties file"));
     }
@@ -130,6 +133,14 @@ fn collect(args: &BundleArgs, config: &BrokerConfig) -> Result<Vec<Part>, Failur
     }
     let recording = sources::read(&config.metadata_log_dir.join(FILE_NAME));
     let recording = recording.map_err(|failure| failure.message().to_owned());
+    let recording = recording.map(|file| {
+        let (copy, has_omitted) = recorder::export(&file);
+        if has_omitted {
+            let why = "they have a URL, which that build may have recorded with its password";
+            texts.push(("entries of another build".into(), Err(why.into())));
+        }
+        copy
+    });
     let secrets = secrets(config);
     let mut parts = vec![
         (FILE_NAME.to_owned(), recording),
@@ -161,7 +172,7 @@ fn write_archive(file: File, dir: &str, now: Timestamp, parts: &[Part]) -> io::R
 
 fn properties(config: &BrokerConfig, secrets: &Secrets) -> String {
     let line = |(key, value): (&String, &String)| {
-        let key_text = ottla_core::config::properties::displayable_key(key);
+        let key_text = config.displayable_key(key);
         let (key, value) = match config.may_be_secret(key) {
             true if value.is_empty() => (secrets.hide(key_text), HIDDEN.to_owned()),
             true => (key_text.to_owned(), HIDDEN.to_owned()),
@@ -180,8 +191,11 @@ fn secrets(config: &BrokerConfig) -> Secrets {
         secrets.learn(key, value);
         if config.may_be_secret(key) {
             // A value that has slipped onto its own line is read as a key.
-            let is_stray = value.is_empty() && !key.contains('.');
-            secrets.suspect(if is_stray { key } else { value });
+            let is_stray = config.displayable_key(key) != key;
+            secrets.suspect(value);
+            if is_stray {
+                secrets.suspect(key);
+            }
         }
     }
     for (name, value) in std::env::vars_os() {

@@ -120,9 +120,30 @@ pub(super) fn check_skipped_variables(
     config: &BrokerConfig,
 ) -> Result<(), String> {
     let lost = variables.0.iter().filter(|(name, value)| {
-        key_of(name).is_some_and(|key| is_lost(key.trim_start_matches("cfg."), value, config))
+        key_of(name).is_some_and(|key| {
+            let key = key.trim_start_matches("cfg.");
+            is_lost(key, value, config) || contradicts(key, value, config)
+        })
     });
     reject(lost, "Pass --from-env, or set the keys in the file")
+}
+
+/// Whether a variable and the file disagree on a key that only nodes have, and that admits clients.
+fn contradicts(key: &str, value: &str, config: &BrokerConfig) -> bool {
+    let admits = match broker_key(key).map_or(key, |it| it.name) {
+        "allow.everyone.if.no.acl.found" | "sasl.enabled.mechanisms" | "super.users" => true,
+        name => name != key && is_restriction(name) && !name.ends_with("password"),
+    };
+    // A script may have written the variable into the file, with escapes or placeholders.
+    let bare = |text: &str| {
+        text.replace("\\n", "")
+            .replace(|it: char| it.is_whitespace() || it == '\\', "")
+    };
+    let differs = config
+        .entries
+        .get(key)
+        .is_some_and(|own| bare(own) != bare(value));
+    admits && differs && !value.is_empty() && !value.contains("${")
 }
 
 /// Checks a properties file that the node does not read.

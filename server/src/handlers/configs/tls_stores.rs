@@ -24,10 +24,11 @@ pub(super) async fn check<I: Io>(
         &broker.settings,
         entries.iter().filter(|(key, _)| keys.contains(key)),
     );
-    if let Err(cause) = settings
-        .security
-        .check_dynamic(&settings.metadata.file, changed)
-    {
+    let (security, file) = (&settings.security, &settings.metadata.file);
+    let named = changed
+        .clone()
+        .try_for_each(|(key, _)| security.check_new_key(file, key));
+    if let Err(cause) = named.and_then(|()| security.check_dynamic(file, changed)) {
         return Some(cause.into());
     }
     let checked = broker
