@@ -17,7 +17,7 @@ use std::{
     sync::{Arc, Mutex, atomic::AtomicBool},
 };
 
-use ottla_core::replication::Throttle;
+use ottla_core::{replication::Throttle, transaction::delayed::LastRequests};
 use ottla_io::Io;
 
 pub(crate) use self::{
@@ -59,6 +59,8 @@ pub struct Broker<I: Io> {
     pub groups: Groups<I>,
     /// The transactional ids that this node coordinates.
     pub(crate) transactions: Transactions<I>,
+    /// Detects delayed requests of transaction version 1.
+    pub(crate) last_transaction_requests: Mutex<LastRequests>,
     /// The share partitions that this node leads, its share sessions and its share coordinator.
     pub(crate) shares: Arc<Shares<I>>,
     /// The cache of incremental fetch sessions (KIP-227).

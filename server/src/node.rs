@@ -93,6 +93,7 @@ impl<I: Io> Broker<I> {
             quotas: Quotas::new(&settings.metadata.file),
             scraper: Scraper::new(&io, (&storage, &settings.storage), &metadata, &groups),
             client_metrics: client_metrics(&metadata, &settings),
+            last_transaction_requests: Default::default(),
             unsupported: UnsupportedRequests::default(),
             is_stopping: AtomicBool::new(false),
             listeners,

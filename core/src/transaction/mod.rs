@@ -8,6 +8,8 @@
 //! epoch, which fences that transaction's delayed requests. Earlier versions keep the epoch.
 
 mod config;
+#[doc(hidden)]
+pub mod delayed;
 mod metadata;
 pub(crate) mod probe;
 mod records;
@@ -128,6 +130,8 @@ pub enum Event {
 pub enum MarkerResult {
     /// The leader's code.
     Response(ErrorCode),
-    /// This broker's metadata has no such partition.
+    /// This broker's metadata has no such partition. Only recordings of earlier releases have this.
     UnknownPartition,
+    /// Metadata that is newer than the transaction has no such partition.
+    Deleted,
 }

@@ -33,8 +33,7 @@ const WAIT_MAX: Duration = Duration::from_millis(250);
 const WAITING_MAX: usize = 1024;
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// For this long after a load, an unknown partition may be one that only the previous coordinator's
-/// metadata has.
+/// Replays [`MarkerResult::UnknownPartition`], which counted as deleted this long after a load.
 const METADATA_LAG_MAX: Duration = Duration::from_secs(10);
 /// The most ids that one step expires.
 const EXPIRED_AT_ONCE_MAX: usize = 10_000;
@@ -500,6 +499,7 @@ impl TransactionShard {
                     matches!(code, ErrorCode::None | ErrorCode::InvalidProducerEpoch)
                 }
                 MarkerResult::UnknownPartition => is_metadata_current,
+                MarkerResult::Deleted => true,
             };
             if is_done {
                 work.unmarked.remove(partition);

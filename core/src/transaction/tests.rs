@@ -393,7 +393,7 @@ fn markers_are_retried_until_written_or_their_topic_is_known_to_be_deleted() {
         world.pass(Duration::from_secs(4));
         assert_eq!(world.actions.len(), 1);
     }
-    world.act(MarkerResult::UnknownPartition);
+    world.act(MarkerResult::Deleted);
     world.run();
     assert_eq!(world.status(), Some(Status::CompleteCommit));
 }

@@ -250,6 +250,11 @@ impl<I: Io> Groups<I> {
         }
     }
 
+    /// When this node became the coordinator of `id`, if it may have been that before.
+    pub(crate) fn returned_at(&self, id: &str) -> Option<ottla_core::time::Instant> {
+        self.shards.of(id)?.returned_at()
+    }
+
     /// Appends a transaction marker to a `__consumer_offsets` partition. The producer's pending
     /// offset commits then become visible, or are discarded.
     pub(crate) async fn write_marker(

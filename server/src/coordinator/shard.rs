@@ -15,6 +15,7 @@ use ottla_core::{
     limits::{BATCH_HEADER_BYTES, GROUP_APPEND_BYTES_MAX, GROUP_RELOAD_DELAY},
     partition::Ticket,
     time::{Instant, Now},
+    transaction::delayed::EPOCHS_TO_RETURN,
 };
 use ottla_io::Io;
 use ottla_wire::Uuid;
@@ -104,6 +105,7 @@ struct Shared<I: Io, H: Host> {
     handle: PartitionHandle<I>,
     leader_epoch: i32,
     host: Arc<H>,
+    started: Instant,
     state: Mutex<State<H>>,
     /// Wakes the task when records are queued, the next timer is earlier, or the shard stops.
     changed: Notify,
@@ -165,6 +167,7 @@ impl<I: Io, H: Host> Shard<I, H> {
             outputs: Vec::new(),
         });
         let shared = Arc::new(Shared {
+            started: io.now().monotonic,
             io,
             handle,
             leader_epoch,
@@ -189,6 +192,11 @@ impl<I: Io, H: Host> Shard<I, H> {
 
     pub(super) fn leader_epoch(&self) -> i32 {
         self.shared.leader_epoch
+    }
+
+    /// When the shard started, if its partition may have left this node and returned.
+    pub(super) fn returned_at(&self) -> Option<Instant> {
+        (self.leader_epoch() >= EPOCHS_TO_RETURN).then_some(self.shared.started)
     }
 
     /// Whether this node still leads the partition in the shard's epoch. The shard is stopped only

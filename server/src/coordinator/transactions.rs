@@ -13,7 +13,7 @@ use ottla_core::{
     coordinator,
     limits::GROUP_LOAD_READ_BYTES,
     metadata::{MetadataImage, features::TRANSACTION_VERSION},
-    time::{Now, Timestamp},
+    time::{Instant, Now, Timestamp},
     transaction::{
         Action, Event, ListFilter, Reply, Request, Response, Status, TRANSACTION_STATE_TOPIC,
         TransactionConfig, TransactionShard,
@@ -149,6 +149,11 @@ impl<I: Io> Transactions<I> {
             Ok(response) if shard.is_confirmed(is_leased()).await => response,
             _ => Err(ErrorCode::NotCoordinator),
         }
+    }
+
+    /// When this node became the coordinator of `id`, if it may have been that before.
+    pub(crate) fn returned_at(&self, id: &str) -> Option<Instant> {
+        self.shards.of(id)?.returned_at()
     }
 
     /// Lists this node's transactional ids. Partitions whose load is stalled are skipped.

@@ -30,7 +30,7 @@ use super::{
     pipeline::Checks,
     throttling::{Bytes, Exempt, Meter, Mutations, Quota, Time},
 };
-use crate::{broker::Broker, handlers::*, quorum::is_not_controller};
+use crate::{broker::Broker, handlers::*, quorum::is_not_controller, transactions::delayed};
 
 const ALTER: Operation = Operation::ALTER;
 const ALTER_CONFIGS: Operation = Operation::ALTER_CONFIGS;
@@ -166,7 +166,8 @@ macro_rules! apis {
 apis! {
     Produce: ProduceRequest, 0..=13, produce::handle,
         auth Own, quota Bytes, route local,
-        silent_if |request| request.acks == 0, close_if produce::has_errors;
+        silent_if |request| request.acks == 0, close_if produce::has_errors,
+        stale_if produce::is_stale;
     Fetch: FetchRequest, 4..=18, fetch::handle,
         auth InHandler, quota Bytes, route local;
     ListOffsets: ListOffsetsRequest, 1..=11, list_offsets::handle,
@@ -208,15 +209,20 @@ apis! {
     OffsetForLeaderEpoch: OffsetForLeaderEpochRequest, 2..=4, offset_for_leader_epoch::handle,
         auth ClusterOr(CLUSTER_ACTION, Each(DESCRIBE, TOPIC)), quota Time, route local;
     AddPartitionsToTxn: AddPartitionsToTxnRequest, 0..=5, add_partitions_to_txn::handle,
-        auth Own, quota Time, route local;
+        auth Own, quota Time, route local,
+        stale_if add_partitions_to_txn::is_stale;
     AddOffsetsToTxn: AddOffsetsToTxnRequest, 0..=4, add_offsets_to_txn::handle,
-        auth Transaction(Group(READ)), quota Time, route local;
+        auth Transaction(Group(READ)), quota Time, route local,
+        stale_if |response| delayed::is_stale(response.error_code);
     EndTxn: EndTxnRequest, 0..=5, end_txn::handle,
-        auth Transaction(InHandler), quota Time, route local;
+        auth Transaction(InHandler), quota Time, route local,
+        stale_if |response| delayed::is_stale(response.error_code);
     WriteTxnMarkers: WriteTxnMarkersRequest, 1..=2, write_txn_markers::handle,
-        auth ClusterOr(ALTER, Cluster(CLUSTER_ACTION)), quota Exempt, route local;
+        auth ClusterOr(ALTER, Cluster(CLUSTER_ACTION)), quota Exempt, route local,
+        stale_if write_txn_markers::is_stale;
     TxnOffsetCommit: TxnOffsetCommitRequest, 0..=5, txn_offset_commit::handle,
-        auth Transaction(Group(READ)), quota Time, route local;
+        auth Transaction(Group(READ)), quota Time, route local,
+        stale_if txn_offset_commit::is_stale;
     DescribeAcls: DescribeAclsRequest, 1..=3, describe_acls::handle,
         auth Cluster(DESCRIBE), quota Time, route local;
     CreateAcls: CreateAclsRequest, 1..=3, create_acls::handle,

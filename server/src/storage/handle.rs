@@ -625,6 +625,12 @@ impl<I: Io> PartitionHandle<I> {
         self.query(|machine| machine.epoch_end_offset(current_leader_epoch, leader_epoch))
     }
 
+    /// Whether a batch has the sequence numbers of a recent batch of its producer.
+    pub(crate) fn is_duplicate(&self, header: &ottla_core::batch::BatchHeader) -> bool {
+        let found = self.query(|machine| Ok(machine.log().producers().duplicate(header)));
+        matches!(found, Ok(Some(_)))
+    }
+
     /// The active producers, as DescribeProducers reports them.
     pub fn producers(&self) -> Result<Producers, QueryError> {
         self.query(Partition::producers)

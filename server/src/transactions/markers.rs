@@ -17,18 +17,18 @@ use ottla_wire::{
     },
 };
 
-use super::{Codes, by_topic};
+use super::{Codes, attempt::Attempt, by_topic};
 use crate::{
     broker::Broker,
     channel::{Channel, Entry},
     storage::TopicPartition,
 };
 
-/// How long to wait for the ISR to replicate a marker. The coordinator retries.
+/// How long to wait for a marker or a metadata record to be committed. The coordinator retries.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One transaction's marker for the partitions of one leader.
-pub(super) struct Markers(Marker, Vec<TopicPartition>);
+pub(super) struct Markers(Marker, Vec<TopicPartition>, Attempt);
 
 /// Makes one attempt to write the marker to each partition.
 pub(super) async fn send<I: Io>(
@@ -37,34 +37,61 @@ pub(super) async fn send<I: Io>(
     marker: Marker,
     partitions: Vec<TopicPartition>,
 ) -> Vec<(TopicPartition, MarkerResult)> {
-    let (mut results, mut by_leader) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+    let (mut unknown, mut by_leader) = (Vec::new(), BTreeMap::<_, (Vec<_>, Vec<_>)>::new());
     {
         let image = broker.metadata.cache.image();
         for name in partitions {
-            match image
-                .partition(&name.topic, name.partition)
-                .map(|it| it.leader())
-            {
-                None => results.push((name, MarkerResult::UnknownPartition)),
-                Some(Some(leader)) => by_leader.entry(leader).or_default().push(name),
-                Some(None) => {}
+            let partition = image.partition(&name.topic, name.partition);
+            match partition.map(|it| (it.leader(), it.leader_epoch)) {
+                None => unknown.push(name),
+                Some((Some(leader), epoch)) => {
+                    by_leader.entry(leader).or_default().extend([(name, epoch)])
+                }
+                Some((None, _)) => {}
             }
         }
     }
-    let local = by_leader
+    let (local, _) = by_leader
         .remove(&broker.settings.node_id)
         .unwrap_or_default();
     let written = join_all(local.iter().map(|name| write(broker, name, marker)));
+    let number = broker.io.now().monotonic.0;
     let sent = by_leader
         .into_iter()
-        .map(|(leader, names)| channel.call(leader, Markers(marker, names)));
+        .map(|(leader, (names, leader_epochs))| {
+            let attempt = Attempt {
+                number,
+                leader_epochs,
+            };
+            channel.call(leader, Markers(marker, names, attempt))
+        });
     let (written, sent) = join(written, join_all(sent)).await;
+    let deleted = deleted(broker, unknown).await.into_iter();
+    let mut results: Vec<_> = deleted.map(|name| (name, MarkerResult::Deleted)).collect();
     let codes = local
         .into_iter()
         .zip(written)
         .chain(sent.into_iter().flatten());
     results.extend(codes.map(|(name, code)| (name, MarkerResult::Response(code))));
     results
+}
+
+/// The partitions that are proven to be deleted. The previous coordinator may have added one that
+/// this broker's metadata does not have yet.
+async fn deleted<I: Io>(
+    broker: &Broker<I>,
+    mut unknown: Vec<TopicPartition>,
+) -> Vec<TopicPartition> {
+    if unknown.is_empty() {
+        return unknown;
+    }
+    let barrier = Box::pin(broker.metadata.controller.read_barrier());
+    let Some(Ok(())) = broker.io.timeout(COMMIT_TIMEOUT, barrier).await else {
+        return Vec::new();
+    };
+    let image = broker.metadata.cache.image();
+    unknown.retain(|name| image.partition(&name.topic, name.partition).is_none());
+    unknown
 }
 
 /// Appends a marker to a partition of this broker, and waits until it is committed. Kafka's
@@ -133,14 +160,16 @@ impl Entry for Markers {
         };
         let markers = entries
             .into_iter()
-            .map(|Self(marker, partitions)| WritableTxnMarker {
+            .map(|Self(marker, partitions, attempt)| WritableTxnMarker {
                 producer_id: marker.producer.id,
                 producer_epoch: marker.producer.epoch,
                 transaction_result: marker.commit,
                 topics: by_topic(&partitions).into_iter().map(topic).collect(),
                 coordinator_epoch: marker.coordinator_epoch,
                 transaction_version: if marker.bumps_epoch { 2 } else { 0 },
-                ..Default::default()
+                unknown_tagged_fields: Vec::from_iter(
+                    (!marker.bumps_epoch).then(|| attempt.encode()),
+                ),
             });
         WriteTxnMarkersRequest {
             markers: markers.collect(),

@@ -2,6 +2,8 @@
 //! coordinator, and the coordinator sends markers to the leaders. Within one broker, both are
 //! function calls.
 
+pub(crate) mod attempt;
+pub(crate) mod delayed;
 pub(crate) mod markers;
 pub(crate) mod verification;
 

@@ -23,7 +23,7 @@ use ottla_wire::{
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) struct TestBroker {
     pub(super) io: RealIo,

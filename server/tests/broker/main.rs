@@ -15,4 +15,5 @@ mod request_costs;
 mod responses;
 mod telemetry;
 mod tiered;
+mod transactions;
 mod validation;

@@ -2,7 +2,7 @@
 //!
 //! Each record and each offset commit of a transaction holds the transaction's name in brackets.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::wrong_compaction::Models;
 use crate::event::Visibility;
@@ -44,9 +44,6 @@ pub(crate) enum Intent {
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     intents: BTreeMap<String, Intent>,
-    /// Transactions of the old protocol that a delayed request of an earlier one may end.
-    exposed: BTreeSet<String>,
-    has_exposed_copier: bool,
 }
 
 impl Ledger {
@@ -54,16 +51,9 @@ impl Ledger {
         self.intents.insert(name.to_owned(), intent);
     }
 
-    pub(crate) fn expose(&mut self, name: &str, is_copier: bool) {
-        self.exposed.insert(name.to_owned());
-        self.has_exposed_copier |= is_copier;
-    }
-
     /// The violations, once no transaction is open.
     pub(super) fn check(&self, models: &Models) -> Vec<(&'static str, String)> {
-        let copies = (!self.has_exposed_copier)
-            .then(|| wrong_copy(models))
-            .flatten();
+        let copies = wrong_copy(models);
         let torn = self.torn(models).map(|detail| (TORN, detail));
         torn.into_iter()
             .chain(copies.map(|detail| (NOT_ONCE, detail)))
@@ -83,11 +73,7 @@ impl Ledger {
                     .push(format!("{dir}@{offset}"));
             }
         }
-        let mut checked = self
-            .intents
-            .iter()
-            .filter(|(name, _)| !self.exposed.contains(*name));
-        checked.find_map(|(name, intent)| {
+        self.intents.iter().find_map(|(name, intent)| {
             let found = visible.get(name).map_or(&[][..], Vec::as_slice);
             // The group coordinator stores a retried offset commit again.
             let (offsets, records): (Vec<_>, Vec<_>) =

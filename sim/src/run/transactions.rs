@@ -34,7 +34,6 @@ impl Harness {
             has_version_2: levels
                 .iter()
                 .any(|(name, level)| name == TRANSACTION_VERSION && level >= 2),
-            may_delay_requests: scenario.may_delay_requests(),
             is_fault_free: scenario.is_fault_free(),
         }
     }

@@ -1,6 +1,6 @@
 //! The topics of the transactional clients, and their part in generated scenarios.
 
-use super::{FaultKind, Scenario, Topic, compaction::choose};
+use super::{Scenario, Topic, compaction::choose};
 use crate::{
     ground_truth::{INPUT, OUTPUT, TABLE},
     random::SimRandom,
@@ -39,18 +39,6 @@ impl Scenario {
                 .collect(),
         };
         topics.map(topic).collect()
-    }
-
-    /// Whether a request can arrive after its sender has given up on it.
-    pub(crate) fn may_delay_requests(&self) -> bool {
-        use FaultKind::{DiskFull, Kill, PowerLoss, ReadErrors, Stop, SyncErrors, WriteErrors};
-        self.fault_kinds().any(|kind| {
-            !kind.is_clock_fault()
-                && !matches!(
-                    kind,
-                    Kill | Stop | PowerLoss | DiskFull | ReadErrors | WriteErrors | SyncErrors
-                )
-        })
     }
 
     pub(super) fn add_transactions(&mut self, random: &mut SimRandom) {

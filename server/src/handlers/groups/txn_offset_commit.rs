@@ -22,7 +22,14 @@ use ottla_wire::{
 };
 
 use super::shared::{call_coordinator, resolve};
-use crate::{broker::Broker, context::RequestContext, transactions::verification};
+use crate::{
+    broker::Broker,
+    context::RequestContext,
+    transactions::{
+        delayed::{self, Step},
+        verification,
+    },
+};
 
 /// The first version that adds the group to the transaction (KIP-890).
 const ADDS_PARTITION: i16 = 5;
@@ -39,6 +46,21 @@ pub(crate) async fn handle<I: Io>(
         return response;
     }
     let adds_partition = context.api_version >= ADDS_PARTITION;
+    let producer = ProducerIdAndEpoch {
+        id: request.producer_id,
+        epoch: request.producer_epoch,
+    };
+    let (id, group) = (&request.transactional_id, &request.group_id);
+    let step = Step::CommitOffsets { id, group };
+    if !adds_partition && let Err(code) = delayed::check(broker, context, producer, step) {
+        for (topic, results) in topics.iter().zip(&mut response.topics) {
+            let rejected = |it: &CommitPartition| partition(it.partition, code as i16);
+            results
+                .partitions
+                .extend(topic.partitions.iter().map(rejected));
+        }
+        return response;
+    }
     let commit = TxnOffsetCommit {
         commit: OffsetCommit {
             group_id: request.group_id.clone(),
@@ -50,10 +72,7 @@ pub(crate) async fn handle<I: Io>(
         },
         claim: Claim {
             transactional_id: request.transactional_id,
-            producer: ProducerIdAndEpoch {
-                id: request.producer_id,
-                epoch: request.producer_epoch,
-            },
+            producer,
             adds_partition,
         },
         needs_verification: verification::is_required(broker, adds_partition),
@@ -145,4 +164,12 @@ fn code(error: GroupError, version: i16) -> i16 {
         GroupError::TransactionAbortable if version < 4 => ErrorCode::InvalidTxnState as i16,
         error => error.code(),
     }
+}
+
+/// Whether the request was delayed in the network.
+pub(crate) fn is_stale(response: &TxnOffsetCommitResponse) -> bool {
+    let topics = response.topics.iter();
+    topics
+        .flat_map(|it| &it.partitions)
+        .any(|it| delayed::is_stale(it.error_code))
 }

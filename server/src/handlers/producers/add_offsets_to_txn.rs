@@ -11,8 +11,11 @@ use ottla_wire::{
 
 use super::{change, compatible};
 use crate::{
-    broker::Broker, context::RequestContext, handlers::groups::find_coordinator::ensure_topic,
+    broker::Broker,
+    context::RequestContext,
+    handlers::groups::find_coordinator::ensure_topic,
     storage::TopicPartition,
+    transactions::delayed::{self, Step},
 };
 
 pub(crate) async fn handle<I: Io>(
@@ -25,15 +28,18 @@ pub(crate) async fn handle<I: Io>(
     let added = async {
         let index = broker.groups.partition_of(&request.group_id);
         let index = index.ok_or(ErrorCode::CoordinatorLoadInProgress)?;
+        let producer = ProducerIdAndEpoch {
+            id: request.producer_id,
+            epoch: request.producer_epoch,
+        };
+        let id = &request.transactional_id;
+        delayed::check(broker, context, producer, Step::Add { id })?;
         let command = Command::Add {
-            producer: ProducerIdAndEpoch {
-                id: request.producer_id,
-                epoch: request.producer_epoch,
-            },
+            producer,
             partitions: vec![TopicPartition::new(OFFSETS_TOPIC, index)],
             bumps_epoch: false,
         };
-        change(broker, &request.transactional_id, command).await
+        change(broker, id, command).await
     };
     let code = added.await.err().unwrap_or(ErrorCode::None);
     AddOffsetsToTxnResponse {

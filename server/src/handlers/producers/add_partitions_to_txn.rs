@@ -26,7 +26,10 @@ use crate::{
     context::RequestContext,
     handlers::{fan_out::fan_out, topics::internal_topics::is_internal},
     storage::TopicPartition,
-    transactions::verification::add_or_verify,
+    transactions::{
+        delayed::{self, Step},
+        verification::add_or_verify,
+    },
 };
 
 /// The first version that only brokers send.
@@ -104,6 +107,12 @@ async fn add<I: Io>(
             }
         }
     }
+    let id = &claim.transactional_id;
+    if !is_from_broker
+        && let Err(code) = delayed::check(broker, context, claim.producer, Step::Add { id })
+    {
+        rejected.extend(partitions.drain(..).map(|it| (it, code)));
+    }
     let codes = match rejected.is_empty() {
         true => add_or_verify(broker, claim, partitions, is_from_broker).await,
         false => rejected,
@@ -126,4 +135,12 @@ async fn add<I: Io>(
         }
     });
     results.collect()
+}
+
+/// Whether the request was delayed in the network.
+pub(crate) fn is_stale(response: &AddPartitionsToTxnResponse) -> bool {
+    let topics = response.results_by_topic_v3_and_below.iter();
+    topics
+        .flat_map(|it| &it.results_by_partition)
+        .any(|it| delayed::is_stale(it.partition_error_code))
 }

@@ -8,7 +8,11 @@ use ottla_io::Io;
 use ottla_wire::messages::{EndTxnRequest, EndTxnResponse};
 
 use super::{change, compatible};
-use crate::{broker::Broker, context::RequestContext};
+use crate::{
+    broker::Broker,
+    context::RequestContext,
+    transactions::delayed::{self, Step},
+};
 
 /// The first version that bumps the producer epoch (KIP-890).
 const BUMPS_EPOCH: i16 = 5;
@@ -18,15 +22,26 @@ pub(crate) async fn handle<I: Io>(
     context: &RequestContext,
     request: EndTxnRequest,
 ) -> EndTxnResponse {
-    let command = Command::End {
-        producer: ProducerIdAndEpoch {
-            id: request.producer_id,
-            epoch: request.producer_epoch,
-        },
-        commit: request.committed,
-        bumps_epoch: context.api_version >= BUMPS_EPOCH,
+    let producer = ProducerIdAndEpoch {
+        id: request.producer_id,
+        epoch: request.producer_epoch,
     };
-    match change(broker, &request.transactional_id, command).await {
+    let (id, bumps_epoch) = (
+        &request.transactional_id,
+        context.api_version >= BUMPS_EPOCH,
+    );
+    let ended = async {
+        if !bumps_epoch {
+            delayed::check(broker, context, producer, Step::End { id })?;
+        }
+        let command = Command::End {
+            producer,
+            commit: request.committed,
+            bumps_epoch,
+        };
+        change(broker, id, command).await
+    };
+    match ended.await {
         Ok(next) => EndTxnResponse {
             producer_id: next.id,
             producer_epoch: next.epoch,

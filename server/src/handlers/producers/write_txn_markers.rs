@@ -18,22 +18,32 @@ use ottla_wire::{
 };
 
 use crate::{
-    broker::Broker, context::RequestContext, handlers::fan_out::fan_out, storage::TopicPartition,
-    transactions::markers,
+    broker::Broker,
+    context::RequestContext,
+    handlers::fan_out::fan_out,
+    storage::TopicPartition,
+    transactions::{
+        attempt::Attempt,
+        delayed::{self, Step},
+        markers,
+    },
 };
 
 /// Writes the markers concurrently, and returns an error code for each partition.
 pub async fn handle<I: Io>(
     broker: &Arc<Broker<I>>,
-    _context: &RequestContext,
+    context: &RequestContext,
     request: WriteTxnMarkersRequest,
 ) -> WriteTxnMarkersResponse {
     let writing = fan_out(request.markers.iter().flat_map(|marker| {
-        marker.topics.iter().flat_map(move |topic| {
+        let attempt = Attempt::decode(&marker.unknown_tagged_fields).map(Arc::new);
+        let partitions = marker.topics.iter().flat_map(|topic| {
             let indexes = topic.partition_indexes.iter();
-            indexes
-                .map(move |index| write(broker, marker, TopicPartition::new(&*topic.name, *index)))
-        })
+            indexes.map(|index| TopicPartition::new(&*topic.name, *index))
+        });
+        partitions
+            .enumerate()
+            .map(move |it| write(broker, context, marker, attempt.clone(), it))
     }));
     let mut codes = writing.await.into_iter();
     let mut response = WriteTxnMarkersResponse::default();
@@ -63,8 +73,10 @@ pub async fn handle<I: Io>(
 
 async fn write<I: Io>(
     broker: &Broker<I>,
+    context: &RequestContext,
     marker: &WritableTxnMarker,
-    partition: TopicPartition,
+    attempt: Option<Arc<Attempt>>,
+    (position, partition): (usize, TopicPartition),
 ) -> ErrorCode {
     let marker = Marker {
         producer: ProducerIdAndEpoch {
@@ -75,5 +87,28 @@ async fn write<I: Io>(
         coordinator_epoch: marker.coordinator_epoch,
         bumps_epoch: marker.transaction_version >= 2,
     };
+    if let Some(attempt) = attempt {
+        let step = Step::Marker {
+            coordinator_epoch: marker.coordinator_epoch,
+            attempt: attempt.number,
+            to: &partition,
+        };
+        if let Err(code) = delayed::check(broker, context, marker.producer, step) {
+            return code;
+        }
+        let image = broker.metadata.cache.image();
+        let current = image.partition(&partition.topic, partition.partition);
+        if current.is_some_and(|it| attempt.is_outdated(position, it.leader_epoch)) {
+            return ErrorCode::NotLeaderOrFollower;
+        }
+    }
     markers::write(broker, &partition, marker).await
+}
+
+/// Whether the request was delayed in the network.
+pub(crate) fn is_stale(response: &WriteTxnMarkersResponse) -> bool {
+    let topics = response.markers.iter().flat_map(|it| &it.topics);
+    topics
+        .flat_map(|it| &it.partitions)
+        .any(|it| delayed::is_stale(it.error_code))
 }

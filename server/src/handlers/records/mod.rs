@@ -6,4 +6,5 @@ mod leader_hints;
 pub mod list_offsets;
 pub mod offset_for_leader_epoch;
 pub mod produce;
+mod reused_sequences;
 pub(crate) mod share_fetch;

@@ -10,7 +10,7 @@ use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 use futures_util::future::{BoxFuture, Either, FutureExt, select};
 use ottla_core::{
     batch::{RecordViolation, Rules, ValidationError},
-    partition::{Input, TransactionInput},
+    partition::{Input, ProducerIdAndEpoch, TransactionInput},
     security::acl::Operation,
     time::{Instant, Timestamp},
 };
@@ -24,15 +24,19 @@ use ottla_wire::{
             BatchIndexAndErrorMessage, PartitionProduceResponse, TopicProduceResponse,
         },
     },
+    records::batches_in,
 };
 
-use super::leader_hints;
+use super::{leader_hints, reused_sequences};
 use crate::{
     broker::Broker,
     context::RequestContext,
     handlers::{partition_lookup, topics::internal_topics::is_internal},
     storage::{Acks, AppendError, Appended, PartitionHandle, TopicCompression, TopicPartition},
-    transactions::verification,
+    transactions::{
+        delayed::{self, Step},
+        verification,
+    },
     validation::{Job, REQUEST_GROWTH_BYTES_MAX, Verdict},
 };
 
@@ -73,6 +77,8 @@ struct Target<I: Io> {
     bytes: usize,
     /// The transactional id, and whether the write adds its partition, if it must be verified.
     transaction: Option<(Str, bool)>,
+    /// See [`reused_sequences`].
+    may_reuse_sequences: bool,
 }
 
 /// A partition's index, and its target or the reason why there is none.
@@ -225,11 +231,16 @@ fn resolve<I: Io>(
             let records = data.records.unwrap_or_default();
             let (bytes, rules) = (records.len(), rules(&partition, context, now));
             let transaction = match is_transactional(&records) {
-                true => claim(broker, context, request.transactional_id.as_ref())?,
+                true => {
+                    let id = request.transactional_id.as_ref();
+                    claim(broker, context, id, partition.name(), &records)?
+                }
                 false => None,
             };
             jobs.push(Job { records, rules });
             Ok(Target {
+                may_reuse_sequences: context.api_version <= reused_sequences::VERSION_MAX
+                    || matches!(transaction, Some((_, false))),
                 transaction,
                 partition,
                 acks,
@@ -256,6 +267,8 @@ fn claim<I: Io>(
     broker: &Broker<I>,
     context: &RequestContext,
     id: Option<&Str>,
+    to: &TopicPartition,
+    records: &[u8],
 ) -> Result<Option<(Str, bool)>, Rejection> {
     let missing = || {
         Rejection::new(
@@ -267,6 +280,14 @@ fn claim<I: Io>(
         id.ok_or_else(missing)?,
         context.api_version >= ADDS_PARTITIONS,
     );
+    if !adds_partition && let Some(Ok(batch)) = batches_in(records).next() {
+        let producer = ProducerIdAndEpoch {
+            id: batch.header().producer_id,
+            epoch: batch.header().producer_epoch,
+        };
+        delayed::check(broker, context, producer, Step::Produce { id, to })
+            .map_err(|code| Rejection::new(code, ""))?;
+    }
     Ok(verification::is_required(broker, adds_partition).then(|| (id.detach(), adds_partition)))
 }
 
@@ -296,29 +317,38 @@ fn append_all<I: Io>(
         let verdict = verdicts.next().ok_or_else(aborted)?;
         let validated =
             verdict.inspect_err(|_| _ = broker.metrics.records.refused_batches.inc())?;
+        let repeated = match target.may_reuse_sequences {
+            true => reused_sequences::retain(&target.partition, validated.batch.bytes()),
+            false => None,
+        };
+        let mut appended = match target.transaction {
+            None => target
+                .partition
+                .produce(validated.batch, target.acks)
+                .boxed(),
+            Some((transactional_id, adds_partition)) => {
+                let (batch, acks) = (validated.batch, target.acks);
+                let input = move |from| {
+                    Input::Transaction(Box::new(TransactionInput::Produce {
+                        from,
+                        batch,
+                        acks,
+                        transactional_id,
+                        adds_partition,
+                    }))
+                };
+                target.partition.client_append(input).boxed()
+            }
+        };
+        if let Some(sent) = repeated {
+            let io = broker.io.clone();
+            appended = reused_sequences::confirm(io, target.partition, sent, appended).boxed();
+        }
         Ok(PartitionResult::Waiting {
             index,
             bytes: target.bytes,
             timestamp_violations: validated.timestamp_violations,
-            appended: match target.transaction {
-                None => target
-                    .partition
-                    .produce(validated.batch, target.acks)
-                    .boxed(),
-                Some((transactional_id, adds_partition)) => {
-                    let (batch, acks) = (validated.batch, target.acks);
-                    let input = move |from| {
-                        Input::Transaction(Box::new(TransactionInput::Produce {
-                            from,
-                            batch,
-                            acks,
-                            transactional_id,
-                            adds_partition,
-                        }))
-                    };
-                    target.partition.client_append(input).boxed()
-                }
-            },
+            appended,
         })
     };
     let mut entry = |(index, target): Resolved<I>| {
@@ -452,4 +482,12 @@ pub fn has_errors(response: &ProduceResponse) -> bool {
     partitions
         .into_iter()
         .any(|partition| partition.error_code != ErrorCode::None as i16)
+}
+
+/// Whether the request was delayed in the network.
+pub(crate) fn is_stale(response: &ProduceResponse) -> bool {
+    let topics = response.responses.iter();
+    topics
+        .flat_map(|it| &it.partition_responses)
+        .any(|it| delayed::is_stale(it.error_code))
 }

@@ -164,6 +164,25 @@ impl<I: Io> ControllerClient<I> {
             .unwrap_or_else(|_| Err(RequestError::not_controller()))
     }
 
+    /// Completes when this node's image has every change that was committed before the call.
+    ///
+    /// A deposed controller can still serve reads, so this commits a record and waits to see it.
+    /// A block of producer ids is a harmless record that Kafka's controller also grants a broker.
+    pub(crate) async fn read_barrier(&self) -> Result<(), RequestError> {
+        let request = Request::AllocateProducerIds {
+            broker_id: self.cache.node_id(),
+            broker_epoch: None,
+        };
+        let Response::ProducerIds(block) = self.submit(request).await? else {
+            return Err(UNEXPECTED_RESPONSE);
+        };
+        let mut changes = self.cache.subscribe();
+        while self.cache.image().next_producer_id() <= block.first {
+            let _ = changes.recv().await;
+        }
+        Ok(())
+    }
+
     /// Allocates a unique producer id from this broker's block.
     pub async fn next_producer_id(&self) -> Result<i64, RequestError> {
         let mut block = self.producer_ids.lock().await;

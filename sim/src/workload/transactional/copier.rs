@@ -16,7 +16,6 @@ use super::{TIMEOUT, TransactionPlan, record};
 use crate::{
     ground_truth::{INPUT, Intent, OUTPUT},
     io::SimIo,
-    probes,
     random::SimRandom,
     workload::producer::short_timeouts,
 };
@@ -117,9 +116,6 @@ impl Copier {
             records.len() + 1,
         );
         record(&name, Intent::NoCommit);
-        if self.plan.may_delay_requests && !self.plan.has_version_2 {
-            probes::ground_truth(|it| it.ledger.expose(&name, true));
-        }
         let mut offsets = BTreeMap::new();
         for input in records {
             let value = format!("[txn {name}] {}", input.offset);

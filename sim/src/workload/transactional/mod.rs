@@ -26,9 +26,6 @@ pub(crate) struct TransactionPlan {
     pub(crate) transactional_id: String,
     /// Whether the cluster has `transaction.version` 2.
     pub(crate) has_version_2: bool,
-    /// Whether a fault can deliver a request after its retry. The old protocol is exposed to that
-    /// (KAFKA-17754, KAFKA-19446).
-    pub(crate) may_delay_requests: bool,
     pub(crate) is_fault_free: bool,
 }
 

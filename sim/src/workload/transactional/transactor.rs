@@ -18,7 +18,6 @@ use super::{
 use crate::{
     event::TopicPartition,
     ground_truth::{Intent, OUTPUT, TABLE},
-    probes,
     random::SimRandom,
     workload::raw::RawError,
 };
@@ -34,8 +33,6 @@ struct Transactor<'a> {
     sender: Message,
     sequences: BTreeMap<TopicPartition, i32>,
     transactions: u32,
-    /// Whether an earlier transaction had the current epoch.
-    shares_epoch: bool,
     /// The requests of the current transaction.
     sent: Vec<Message>,
     /// Requests that must have no effect any more.
@@ -57,7 +54,6 @@ pub(crate) async fn run(plan: TransactionPlan, random: SimRandom, mut stop: watc
         },
         sequences: BTreeMap::new(),
         transactions: 0,
-        shares_epoch: false,
         sent: Vec::new(),
         delayed: Vec::new(),
     };
@@ -101,7 +97,6 @@ impl Transactor<'_> {
         let next = self.connections.send(&message).await?;
         if std::mem::replace(&mut self.sender.producer, next) != next {
             self.sequences.clear();
-            self.shares_epoch = false;
         }
         Ok(())
     }
@@ -155,12 +150,6 @@ impl Transactor<'_> {
         self.transactions += 1;
         let name = format!("t{}-{}", self.plan.client.number, self.transactions);
         record(&name, Intent::NoCommit);
-        if std::mem::replace(&mut self.shares_epoch, true)
-            && self.plan.may_delay_requests
-            && !self.sender.is_version_2
-        {
-            probes::ground_truth(|it| it.ledger.expose(&name, false));
-        }
         let mut writes = self.random.within(1..=3) as usize;
         for _ in 0..writes {
             let produce = self.next_write(&name).await?;
@@ -247,7 +236,7 @@ impl Transactor<'_> {
             .into_iter()
             .for_each(|writes| record(name, Intent::Committed(writes)));
         if !self.sender.is_version_2 {
-            // In the old protocol, a delayed request would apply to the next transaction.
+            // In the old protocol, a request on a new connection belongs to the next transaction.
             self.sent.clear();
             return Ok(true);
         }

@@ -1,0 +1,102 @@
+//! Rejects version 1 requests that were delayed in the network, by the rules of
+//! [`ottla_core::transaction::delayed`].
+
+use std::{
+    hash::{DefaultHasher, Hash, Hasher},
+    sync::PoisonError,
+};
+
+use ottla_core::{
+    partition::ProducerIdAndEpoch,
+    transaction::delayed::{Arrival, Verdict},
+};
+use ottla_io::Io;
+use ottla_wire::ErrorCode;
+
+use crate::{broker::Broker, context::RequestContext, storage::TopicPartition};
+
+/// A version 1 request. `id` is its transactional id, for which the caller is authorized.
+#[derive(Clone, Copy)]
+pub(crate) enum Step<'a> {
+    Add {
+        id: &'a str,
+    },
+    End {
+        id: &'a str,
+    },
+    CommitOffsets {
+        id: &'a str,
+        group: &'a str,
+    },
+    Produce {
+        id: &'a str,
+        to: &'a TopicPartition,
+    },
+    /// A coordinator uses several connections at once, so it numbers its attempts.
+    Marker {
+        coordinator_epoch: i32,
+        attempt: u64,
+        to: &'a TopicPartition,
+    },
+}
+
+/// Checks that a request is not one of an earlier transaction.
+pub(crate) fn check<I: Io>(
+    broker: &Broker<I>,
+    context: &RequestContext,
+    producer: ProducerIdAndEpoch,
+    step: Step<'_>,
+) -> Result<(), ErrorCode> {
+    let connection = context.connection.id;
+    let (destination, order, returned) = match step {
+        // An unconfirmed one adds no records, so it need not wait for a retry.
+        Step::Add { id } => (hash((0, id)), connection, None),
+        Step::End { id } => (
+            hash((0, id)),
+            connection,
+            broker.transactions.returned_at(id),
+        ),
+        Step::CommitOffsets { id, group } => (
+            hash((1, id, group)),
+            connection,
+            broker.groups.returned_at(group),
+        ),
+        // Sequence numbers reveal a retry that another leader has appended.
+        Step::Produce { id, to } => (hash((2, id, &to.topic, to.partition)), connection, None),
+        Step::Marker {
+            coordinator_epoch,
+            attempt,
+            to,
+        } => (
+            hash((3, coordinator_epoch, &to.topic, to.partition)),
+            attempt,
+            None,
+        ),
+    };
+    let last = broker.last_transaction_requests.lock();
+    let mut last = last.unwrap_or_else(PoisonError::into_inner);
+    let arrival = Arrival {
+        order,
+        connected: context.connection.since,
+        at: broker.io.now().monotonic,
+    };
+    match last.admit((producer, destination), arrival, returned) {
+        Verdict::Current => Ok(()),
+        Verdict::Unconfirmed => Err(ErrorCode::CoordinatorNotAvailable),
+        Verdict::Stale => {
+            tracing::debug!(api = %context.api_key, ?producer, "rejected a delayed transactional request");
+            Err(ErrorCode::NetworkException)
+        }
+    }
+}
+
+/// Whether a response with this code must close its connection instead.
+pub(crate) fn is_stale(error_code: i16) -> bool {
+    error_code == ErrorCode::NetworkException as i16
+}
+
+fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
