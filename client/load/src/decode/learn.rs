@@ -6,11 +6,13 @@ use ottla_client::load::StoreError;
 
 use super::{
     CachedSchema, Decoder, Kind, ResolvedWriterSchema,
-    columns::{ColumnMismatch, Node},
+    columns::{ColumnMismatch, Field, Node},
     evolve,
     infer::{self, Pins},
+    leaf::Leaf,
     members,
     payload::{Payload, SchemaId, SchemaRef},
+    protobuf::REST,
     registry::{Schemas, WriterSchema},
 };
 
@@ -50,6 +52,9 @@ impl Decoder {
             self.learn_shapes(&written).await?;
         }
         self.remember(schemas, self.kind.needs_schema());
+        if self.kind == Kind::Protobuf {
+            self.learn_rest(&all).await?;
+        }
         self.known().is_initialized = true;
         Ok(())
     }
@@ -169,6 +174,34 @@ impl Decoder {
                     if let Ok(merged) = evolve::merge_schema(columns, self.what, shape, frozen) {
                         *columns = merged.0;
                     }
+                }
+                Ok(())
+            })
+            .await
+    }
+
+    /// Adds the column [`REST`] when the first Protobuf message needs it.
+    async fn learn_rest(&self, all: &[Payload<'_>]) -> Result<(), StoreError> {
+        let has_rest = |payload: &Payload<'_>| {
+            let found = self.with_writer_schema(*payload, |schema, data| match &schema.written {
+                WriterSchema::Protobuf(message) => message.has_rest(data),
+                _ => Ok(false),
+            });
+            matches!(found, Ok(true))
+        };
+        if self.columns().field(REST).is_some() || !all.iter().any(has_rest) {
+            return Ok(());
+        }
+        self.columns
+            .update(|version| {
+                if version.columns.field(REST).is_none()
+                    && let Node::Record(fields) = &mut version.columns
+                {
+                    fields.push(Field {
+                        name: REST.into(),
+                        branch: None,
+                        node: Node::Leaf(Leaf::STRING),
+                    });
                 }
                 Ok(())
             })

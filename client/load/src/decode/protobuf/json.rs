@@ -44,7 +44,7 @@ impl Converter {
         Ok(object.into())
     }
 
-    fn json(&mut self, value: &Value, kind: &Kind) -> Result<Json, String> {
+    pub(super) fn json(&mut self, value: &Value, kind: &Kind) -> Result<Json, String> {
         let is_null = |kind: &Kind| {
             let of = kind.as_enum();
             of.is_some_and(|of| of.full_name() == "google.protobuf.NullValue")

@@ -113,12 +113,35 @@ fn well_known_types_are_single_columns_and_recursion_is_json() {
     assert_eq!(
         rows[..3],
         [
-            "at=1969-12-31 23:59:59.999999 +00:00 n=0 flag=true",
+            r#"at=1969-12-31 23:59:59.999999 +00:00 n=0 flag=true __rest="{"at":{"nanos":999999999}}""#,
             r#"any="{"a":[null,true]}""#,
             r#"next="{"n":2,"next":{"at":"1970-01-01T00:00:01Z"}}""#,
         ]
     );
     assert!(rows[3].ends_with("is out of range"), "{}", rows[3]);
+}
+
+#[test]
+fn extensions_and_unknown_fields_are_kept_in_the_rest_column() {
+    let schema = r#"syntax = "proto2"; package p;
+        message M { optional int32 a = 1; repeated N n = 2; extensions 5; }
+        message N {} extend M { optional string x = 5; }"#;
+    let data: [&[u8]; 4] = [
+        b"\x08\x01",
+        b"\x08\x01\x2a\x01b",
+        b"\x48\x01",
+        b"\x12\0\x12\x02\x48\x01",
+    ];
+    let records = data.map(|data| framed(1, data));
+    assert_eq!(
+        load(Kind::Protobuf, by_id(&[schema]), &records),
+        [
+            "a=1",
+            r#"a=1 __rest="{"[p.x]":"b"}""#,
+            r#"__rest="{"@unknown":"SAE="}""#,
+            r#"__rest="{"n":{"1":{"@unknown":"SAE="}}}""#,
+        ]
+    );
 }
 
 #[test]
