@@ -154,7 +154,7 @@ impl<I: Io> LifecycleTask<I> {
                     if is_new_incarnation {
                         let mut bytes = [0; 16];
                         self.io.fill_random(&mut bytes);
-                        self.incarnation = Uuid::from_random(bytes);
+                        self.incarnation = ottla_core::metadata::incarnation::from_random(bytes);
                     }
                     let succession = self.succession().await;
                     let mut request = self.registration(previous_epoch);

@@ -7,15 +7,20 @@
 //! |---|---|---|
 //! | has no frame of the journal that issued the token | `Missing` | yes |
 //! | is shorter than it durably was | `Truncated` | yes |
-//! | lacks a needed frame before the newest, or has zeros in place of filler | `Damaged` | yes |
-//! | has part of a frame after the newest | `Torn` | no: a power loss does that |
+//! | lacks a needed frame before the newest | `Damaged` | yes |
+//! | has a frame with one wrong sector after the newest | none: its parity restores it | no |
+//! | has neither the former bytes nor a header there | `Damaged` | yes |
+//! | has some other part of a frame there | `Torn` | no: a power loss does that |
 //! | of version 1 is missing, or has a block that is no frame | `Unverified` | no: both can be normal |
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
 use bytes::Bytes;
 
-use super::format::{self, BLOCK, Entry, FILLER, JournalId, MAGIC, Stamp, Token, UnknownVersion};
+use super::{
+    format::{self, BLOCK, Entry, FILLER, Frame, JournalId, MAGIC, Stamp, Token, UnknownVersion},
+    parity,
+};
 
 /// Why a journal may lack acknowledged entries. Later variants are more severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -73,17 +78,15 @@ impl Contents {
         let (mut entries, mut at, mut is_plain) = (Vec::new(), 0, true);
         while at < file.len() {
             match format::parse_frame(&file.slice(at..)) {
-                Some(Ok(mut frame)) => {
+                Some(Ok(frame)) => {
                     at += frame.len;
-                    entries.extend(core::iter::from_fn(|| {
-                        format::take_entry(&mut frame.entries)
-                    }));
                     if let Some(stamp) = frame.stamp {
                         stamps
                             .entry(stamp.journal)
                             .or_default()
                             .insert(stamp.frame, stamp);
                     }
+                    entries.extend(frame.into_entries());
                 }
                 Some(Err(error)) if at == 0 => return Err(error),
                 _ => {
@@ -91,6 +94,12 @@ impl Contents {
                     at += BLOCK;
                 }
             }
+        }
+        if let Some(stamps) = stamps.values_mut().max_by_key(|it| it.len())
+            && let Some(frame) = repair_next(file, stamps)
+        {
+            stamps.extend(frame.stamp.map(|it| (it.frame, it)));
+            entries.extend(frame.into_entries());
         }
         entries.sort_by_key(|entry| (entry.token, entry.segment, entry.position));
         Ok(Self {
@@ -123,6 +132,18 @@ impl Contents {
     }
 }
 
+fn after(file: &Bytes, stamp: &Stamp) -> Bytes {
+    file.slice(stamp.next.min(file.len() as u64) as usize..)
+}
+
+/// The frame after the newest intact one, if its parity restores it.
+fn repair_next(file: &Bytes, stamps: &BTreeMap<u64, Stamp>) -> Option<Frame> {
+    let newest = stamps.values().next_back()?;
+    let next = Some(after(file, newest)).filter(|it| !starts_with_block_of(it, FILLER))?;
+    let is_next = |it: Stamp| it.journal == newest.journal && it.frame > newest.frame;
+    parity::repair(&next).filter(|frame| frame.stamp.is_some_and(is_next))
+}
+
 fn check(file: &Bytes, stamps: &BTreeMap<u64, Stamp>) -> Option<Defect> {
     let newest = stamps.values().next_back()?;
     if (file.len() as u64) < newest.file_bytes {
@@ -134,11 +155,17 @@ fn check(file: &Bytes, stamps: &BTreeMap<u64, Stamp>) -> Option<Defect> {
     if needed.any(|it| !stamps.contains_key(&it.previous)) {
         return Some(Defect::Damaged);
     }
-    let next = file.slice(newest.next.min(file.len() as u64) as usize..);
-    let is_torn = match newest.is_next_filled {
-        true if starts_with_block_of(&next, 0) => return Some(Defect::Damaged),
-        true => !starts_with_block_of(&next, FILLER),
-        false => next.starts_with(&MAGIC) && format::parse_frame(&next).is_none(),
+    let next = after(file, newest);
+    // A power loss leaves each sector as it was, or as it was being written.
+    let is_explained = |old| {
+        [old, MAGIC, [FILLER; 4]]
+            .iter()
+            .any(|it| next.starts_with(it))
+    };
+    let is_torn = match newest.next_head {
+        Some(old) if next.len() >= BLOCK && !is_explained(old) => return Some(Defect::Damaged),
+        Some([FILLER, FILLER, FILLER, FILLER]) => !starts_with_block_of(&next, FILLER),
+        _ => next.starts_with(&MAGIC) && format::parse_frame(&next).is_none(),
     };
     (is_torn || next.len() < BLOCK).then_some(Defect::Torn)
 }

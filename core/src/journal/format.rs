@@ -2,7 +2,7 @@
 //!
 //! | Part | Fields |
 //! |---|---|
-//! | frame, at a multiple of [`BLOCK`] | `OJNL`, version (u32), body length (u32), CRC-32 of those fields and the body (u32), body, zeros up to the next block |
+//! | frame, at a multiple of [`BLOCK`] | `OJNL`, version (u32), body length (u32), CRC-32 of those fields and the body (u32), body, zeros, and a [parity](super::parity) sector that ends a block |
 //! | entry, repeated in the body | token (u64), segment base offset (i64), file position (u32), length (u32), the appended bytes |
 //!
 //! The first entry has the token 0, and its bytes are the frame's [`Stamp`]. Any other entry
@@ -14,6 +14,7 @@ use alloc::{string::String, vec::Vec};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use ottla_wire::records::crc32c;
 
+use super::parity::{self, SECTOR};
 use crate::log::{FileName, FileSuffix};
 
 /// The journal's name in a log directory. Kafka ignores files there that it does not know.
@@ -31,7 +32,7 @@ const VERSION: u32 = 2;
 const FRAME_HEADER_BYTES: usize = 16;
 const CHECKSUM_AT: usize = 12;
 pub(super) const ENTRY_HEADER_BYTES: usize = 24;
-const STAMP_BYTES: usize = 49;
+const STAMP_BYTES: usize = 53;
 /// The length of a frame without entries.
 pub(super) const EMPTY_FRAME_BYTES: usize = FRAME_HEADER_BYTES + ENTRY_HEADER_BYTES + STAMP_BYTES;
 
@@ -73,8 +74,8 @@ pub(super) struct Stamp {
     pub(super) file_bytes: u64,
     /// The position of the next frame with entries.
     pub(super) next: u64,
-    /// Whether the block there durably holds [`FILLER`].
-    pub(super) is_next_filled: bool,
+    /// The first bytes that the file durably has there, if they are known: a flag, and the bytes.
+    pub(super) next_head: Option<[u8; 4]>,
 }
 
 impl Stamp {
@@ -87,19 +88,21 @@ impl Stamp {
         out.put_u64(self.needed_from);
         out.put_u64(self.file_bytes);
         out.put_u64(self.next);
-        out.put_u8(self.is_next_filled.into());
+        out.put_u8(self.next_head.is_some().into());
+        out.put_slice(&self.next_head.unwrap_or_default());
     }
 
     fn take(body: &mut Bytes) -> Option<Self> {
         let mut bytes = take_entry(body)?.bytes;
-        (bytes.len() == STAMP_BYTES).then(|| Self {
+        // A stamp without the last four bytes knows only of filler.
+        (bytes.len() >= STAMP_BYTES - 4).then(|| Self {
             journal: JournalId(bytes.get_i64()),
             frame: bytes.get_u64(),
             previous: bytes.get_u64(),
             needed_from: bytes.get_u64(),
             file_bytes: bytes.get_u64(),
             next: bytes.get_u64(),
-            is_next_filled: bytes.get_u8() != 0,
+            next_head: (bytes.get_u8() != 0).then(|| *bytes.first_chunk().unwrap_or(&[FILLER; 4])),
         })
     }
 }
@@ -178,10 +181,17 @@ pub(super) fn push_entry(
     pieces.iter().for_each(|piece| frame.put_slice(piece));
 }
 
-/// Fills in the header and the stamp of a frame, and pads it.
+/// Fills in the header and the stamp of a frame, and adds its padding and parity.
 pub(super) fn seal(frame: &mut BytesMut, stamp: &Stamp) {
-    frame.resize(frame.len().max(EMPTY_FRAME_BYTES), 0);
-    let (header, body) = frame.split_at_mut(FRAME_HEADER_BYTES);
+    let mut end = frame.len().max(EMPTY_FRAME_BYTES);
+    let len = sealed_len(end);
+    // The body reaches into the last block, if necessary with entries of zeros.
+    end += (len - BLOCK + 1)
+        .saturating_sub(end)
+        .next_multiple_of(ENTRY_HEADER_BYTES);
+    frame.resize(len, 0);
+    let (frame, sum) = frame.split_at_mut(len - SECTOR);
+    let (header, body) = frame[..end].split_at_mut(FRAME_HEADER_BYTES);
     stamp.put(body);
     let mut fields = &mut header[..];
     fields.put_slice(&MAGIC);
@@ -189,7 +199,23 @@ pub(super) fn seal(frame: &mut BytesMut, stamp: &Stamp) {
     fields.put_u32(body.len() as u32);
     let crc = checksum(header, body);
     header[CHECKSUM_AT..].copy_from_slice(&crc.to_be_bytes());
-    frame.resize(frame.len().next_multiple_of(BLOCK), 0);
+    parity::fold(sum, &frame[..end]);
+}
+
+/// The length that [`seal`] gives a frame of `len` bytes.
+pub(super) fn sealed_len(len: usize) -> usize {
+    (len + SECTOR).next_multiple_of(BLOCK)
+}
+
+/// Where the body ends, according to the header at the start of `bytes`.
+pub(super) fn body_end(bytes: &[u8]) -> Option<usize> {
+    let fields = bytes.get(..CHECKSUM_AT)?.strip_prefix(&MAGIC)?;
+    Some(FRAME_HEADER_BYTES + u32::from_be_bytes(*fields.last_chunk()?) as usize)
+}
+
+/// The stored checksum of a header and its body, XOR the computed one.
+pub(super) fn checksum_difference(frame: &[u8]) -> u32 {
+    (&frame[CHECKSUM_AT..]).get_u32() ^ checksum(frame, &frame[FRAME_HEADER_BYTES..])
 }
 
 pub(super) fn checksum(header: &[u8], body: &[u8]) -> u32 {
@@ -204,8 +230,14 @@ pub(super) struct Frame {
     /// The length, with the padding.
     pub(super) len: usize,
     pub(super) stamp: Option<Stamp>,
-    /// The input for [`take_entry`].
-    pub(super) entries: Bytes,
+    entries: Bytes,
+}
+
+impl Frame {
+    pub(super) fn into_entries(mut self) -> impl Iterator<Item = Entry> {
+        let entries = core::iter::from_fn(move || take_entry(&mut self.entries));
+        entries.filter(|entry| entry.token != Token(0))
+    }
 }
 
 /// The frame at the start of `bytes`, if its checksum matches.
@@ -228,7 +260,7 @@ pub(super) fn parse_frame(bytes: &Bytes) -> Option<Result<Frame, UnknownVersion>
     }))
 }
 
-pub(super) fn take_entry(body: &mut Bytes) -> Option<Entry> {
+fn take_entry(body: &mut Bytes) -> Option<Entry> {
     let mut header = body.get(..ENTRY_HEADER_BYTES)?;
     let (token, segment) = (Token(header.get_i64()), header.get_i64());
     let (position, len) = (u64::from(header.get_u32()), header.get_u32() as usize);

@@ -27,6 +27,9 @@
 
 mod contents;
 mod format;
+#[doc(hidden)]
+pub mod guard;
+mod parity;
 mod ring;
 #[cfg(test)]
 mod tests;

@@ -4,6 +4,7 @@
 //! write there would look like damage. If no frame of a lap has done that, an empty frame does, for
 //! which the last block of each half is reserved.
 
+use alloc::vec::Vec;
 use core::ops::Range;
 
 use bytes::{Bytes, BytesMut};
@@ -12,6 +13,9 @@ use super::format::{
     self, BLOCK, EMPTY_FRAME_BYTES, ENTRY_HEADER_BYTES, FILLER, JournalId, Stamp, Token,
 };
 use crate::limits::{JOURNAL_APPEND_BYTES_MAX, JOURNAL_FRAME_BYTES_MAX, JOURNAL_GROWTH_BYTES};
+
+/// The first bytes of a block that was never written.
+const UNWRITTEN: Option<[u8; 4]> = Some([0; 4]);
 
 /// Numbers frames in the order in which they are written, from 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,9 +49,9 @@ pub(super) struct Ring {
     durable: Stamp,
     /// The durable length of the file.
     file_bytes: usize,
-    /// The filler that the file last grew by in this lap.
-    filled: Range<usize>,
-    /// The stamp of the frame in flight, and the filler after it.
+    /// The first bytes of each block, unless a write there has failed.
+    heads: Vec<Option<[u8; 4]>>,
+    /// The stamp of the frame in flight, and the bytes that its write covers.
     in_flight: (Stamp, Range<usize>),
     /// Whether an entry was rejected because the other half is not declared free.
     wants_lap: bool,
@@ -79,7 +83,8 @@ impl Ring {
     pub(super) fn begin_file(&mut self, id: JournalId) -> Bytes {
         (self.id, self.used) = (id, BLOCK);
         self.file_bytes = BLOCK + self.growth_bytes();
-        self.filled = BLOCK..self.file_bytes;
+        self.heads = alloc::vec![Some([FILLER; 4]); self.file_bytes / BLOCK];
+        self.heads[0] = Some(format::MAGIC);
         self.durable = self.stamp();
         let mut frame = BytesMut::new();
         format::seal(&mut frame, &self.durable);
@@ -120,7 +125,7 @@ impl Ring {
         self.wants_lap = !self.is_other_half_declared_free();
         if !self.wants_lap {
             (self.lap, self.used) = (self.lap + 1, 0);
-            (self.lap_start, self.filled) = (self.sealed.0 + 1, 0..0);
+            self.lap_start = self.sealed.0 + 1;
         }
         !self.wants_lap
     }
@@ -128,7 +133,9 @@ impl Ring {
     /// Adds an entry to the next frame, unless that is full.
     pub(super) fn push(&mut self, at: (Token, i64, u32), pieces: &[Bytes]) -> Option<FrameId> {
         let len = ENTRY_HEADER_BYTES + pieces.iter().map(Bytes::len).sum::<usize>();
-        if self.pending.len().max(EMPTY_FRAME_BYTES) + len > self.frame_bytes_max {
+        if format::sealed_len(self.pending.len().max(EMPTY_FRAME_BYTES) + len)
+            > self.frame_bytes_max
+        {
             return None;
         }
         format::push_entry(&mut self.pending, at, pieces);
@@ -150,14 +157,24 @@ impl Ring {
         let mut frame = core::mem::take(&mut self.pending);
         let position = self.start_of(self.lap) + self.used;
         // An empty frame uses no space, so that it can be repeated after an error.
-        self.used += frame.len().next_multiple_of(BLOCK);
+        if !frame.is_empty() {
+            self.used += format::sealed_len(frame.len());
+        }
         self.sealed.0 += 1;
         self.wants_lap = false;
         let stamp = self.stamp();
         format::seal(&mut frame, &stamp);
         let filler = self.filler_after(position..position + frame.len());
         frame.resize(filler.end - position, FILLER);
-        self.in_flight = (stamp, filler);
+        self.heads
+            .resize(self.heads.len().max(filler.end / BLOCK), UNWRITTEN);
+        for (head, block) in self.heads[position / BLOCK..]
+            .iter_mut()
+            .zip(frame.chunks(BLOCK))
+        {
+            *head = block.first_chunk().copied();
+        }
+        self.in_flight = (stamp, position..filler.end);
         Some(FrameWrite {
             position: position as u64,
             bytes: frame.freeze(),
@@ -177,7 +194,7 @@ impl Ring {
             needed_from: self.needed_from,
             file_bytes: self.file_bytes as u64,
             next: next as u64,
-            is_next_filled: !self.is_at_end_of_lap() && self.filled.contains(&next),
+            next_head: self.heads.get(next / BLOCK).copied().unwrap_or(UNWRITTEN),
         }
     }
 
@@ -198,14 +215,12 @@ impl Ring {
 
     pub(super) fn on_written(&mut self, is_durable: bool) {
         self.completed = self.sealed;
-        if !is_durable {
+        let (stamp, written) = self.in_flight.clone();
+        if is_durable {
+            (self.durable, self.file_bytes) = (stamp, self.file_bytes.max(written.end));
+        } else {
             self.failed = self.sealed;
-            return;
-        }
-        let (stamp, filler) = self.in_flight.clone();
-        (self.durable, self.file_bytes) = (stamp, self.file_bytes.max(filler.end));
-        if !filler.is_empty() {
-            self.filled = filler;
+            self.heads[written.start / BLOCK..written.end / BLOCK].fill(None);
         }
     }
 }

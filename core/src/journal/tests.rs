@@ -2,7 +2,7 @@ use alloc::{vec, vec::Vec};
 
 use proptest::prelude::*;
 
-use super::*;
+use super::{parity::SECTOR, *};
 
 const PARTITIONS: usize = 3;
 const BYTES: u64 = 32 << 10;
@@ -104,8 +104,20 @@ impl Model {
             }
             Op::TakeFrame => {
                 if let Some(frame) = self.journal.take_frame() {
-                    // Until the write ends, its blocks may hold anything.
-                    put(&mut self.file, frame.position, &vec![7; frame.bytes.len()]);
+                    // Until the write ends, only each block's first sector is old or new.
+                    let mut random = crate::random::SplitMix(self.counter);
+                    for (at, new) in (frame.position..)
+                        .step_by(SECTOR)
+                        .zip(frame.bytes.chunks(SECTOR))
+                    {
+                        match random.next_u64() % 4 {
+                            0 => {}
+                            1 if !at.is_multiple_of(BLOCK as u64) => {
+                                put(&mut self.file, at, &[7; SECTOR])
+                            }
+                            _ => put(&mut self.file, at, new),
+                        }
+                    }
                     assert!(self.in_flight.replace(frame).is_none());
                 }
             }
@@ -221,9 +233,9 @@ proptest! {
     }
 
     #[test]
-    fn a_truncation_or_a_flipped_bit_that_loses_acknowledged_bytes_is_reported(
+    fn a_truncation_or_damage_that_loses_acknowledged_bytes_is_reported(
         ops in proptest::collection::vec(op(), 0..600),
-        within in format::MAGIC.len()..200,
+        within in 0..200_usize,
     ) {
         let mut model = Model::new();
         for op in ops.iter().filter(|it| !matches!(it, Op::EndFrame(false))) {
@@ -235,10 +247,16 @@ proptest! {
         for block in (0..file.len()).step_by(BLOCK) {
             let mut flipped = file.clone();
             flipped[block + within] ^= 1;
-            for journal in [&file[..block], &file[..block + within], &flipped].map(parse) {
+            let mut overwritten = file.clone();
+            overwritten[block..block + BLOCK].fill(2);
+            let files = [&file[..block], &file[..block + within], &flipped, &overwritten];
+            for (kind, journal) in files.map(parse).iter().enumerate() {
                 for it in &model.segments {
-                    let is_whole = it.restored(&journal).starts_with(&it.cached[..it.acknowledged]);
-                    prop_assert!(is_whole || journal.defect(it.token.as_slice()).is_some());
+                    let is_whole = it.restored(journal).starts_with(&it.cached[..it.acknowledged]);
+                    let defect = journal.defect(it.token.as_slice());
+                    // A power loss too can undo the file's last growth.
+                    let least = if kind < 2 { Defect::Torn } else { Defect::Damaged };
+                    prop_assert!(is_whole || defect >= Some(least), "{kind}");
                 }
             }
         }
@@ -348,7 +366,35 @@ fn each_kind_of_damage_has_its_defect() {
     assert_eq!(after(&|it| it[3 * BLOCK..].fill(0)), Some(Defect::Damaged));
     for at in 0..=format::EMPTY_FRAME_BYTES + format::ENTRY_HEADER_BYTES {
         assert_eq!(after(&|it| it[BLOCK + at] ^= 3), Some(Defect::Damaged));
-        assert_eq!(after(&|it| it[3 * BLOCK + at] ^= 3), Some(Defect::Torn));
+        assert_eq!(after(&|it| it[3 * BLOCK + at] ^= 3), None);
+    }
+    let tear = |it: &mut Vec<u8>| it[3 * BLOCK..][..2 * SECTOR].fill(format::FILLER);
+    assert_eq!(after(&tear), Some(Defect::Torn));
+}
+
+#[test]
+fn any_one_sector_of_the_last_frame_is_restored() {
+    for len in [1, 395, 3467, 3468, 3979, 9000] {
+        let mut ring = Ring::new(128 << 10);
+        let mut file = ring.begin_file(JournalId::new(7)).to_vec();
+        let (token, pieces) = (
+            ring.id.token(1),
+            [(0..len).map(|it| (it % 251) as u8).collect()],
+        );
+        ring.awaited = ring.push((token, 0, 0), &pieces).unwrap();
+        let frame = ring.take_frame().unwrap();
+        put(&mut file, frame.position, &frame.bytes);
+        for at in (0..format::sealed_len(len + 117)).step_by(SECTOR) {
+            let mut file = file.clone();
+            file[BLOCK + at..][..SECTOR].fill(9);
+            let journal = parse(&file);
+            assert_eq!(
+                (journal.defect(&[token]), journal.entries().len()),
+                (None, 1),
+                "{len} {at}"
+            );
+            assert_eq!(journal.entries()[0].bytes, pieces[0]);
+        }
     }
 }
 
@@ -386,14 +432,15 @@ fn the_format_is_stable_and_a_later_version_is_rejected() {
         needed_from: 3,
         file_bytes: 2,
         next: 1,
-        is_next_filled: true,
+        next_head: Some(*b"head"),
     };
     format::seal(&mut frame, &stamp);
-    let fields = [0, 0, 49, (1 << 61) + 1, 5, 4, 3, 2, 1].map(u64::to_be_bytes);
-    let body = [fields.as_flattened(), &[1], ENTRY].concat();
-    assert_eq!(&frame[..16], b"OJNL\0\0\0\x02\0\0\0\x63\xba\x19\x1a\x05");
-    assert_eq!((&frame[16..115], frame.len()), (&body[..], BLOCK));
+    let fields = [0, 0, 53, (1 << 61) + 1, 5, 4, 3, 2, 1].map(u64::to_be_bytes);
+    let body = [fields.as_flattened(), b"\x01head", ENTRY].concat();
+    assert_eq!(&frame[..16], b"OJNL\0\0\0\x02\0\0\0\x67\x26\xa2\xf7\xed");
+    assert_eq!((&frame[16..119], frame.len()), (&body[..], BLOCK));
     assert_eq!(scan(&frame.clone().freeze()).unwrap().len(), 1);
+    assert_eq!(frame[..SECTOR], frame[BLOCK - SECTOR..]);
     frame[7] = 3;
     let crc = format::checksum(&frame, &body);
     frame[12..16].copy_from_slice(&crc.to_be_bytes());

@@ -10,6 +10,7 @@
 //! start on the other's directories.
 
 mod append;
+mod audit;
 pub mod checkpoint;
 pub mod cleaner;
 mod config;
@@ -21,6 +22,7 @@ mod effect;
 pub mod epochs;
 mod files;
 pub mod find;
+mod headers;
 pub mod index;
 #[doc(hidden)]
 pub mod missing;
@@ -49,10 +51,12 @@ use alloc::{
 use bytes::Bytes;
 
 pub use append::{Append, AppendError, Appended};
+pub use audit::Audit;
 pub use config::{LogConfig, TimestampType};
 pub use effect::Effect;
 pub use files::{FileName, FileSuffix};
 pub use find::{TimeAnswer, TimePlan, TimeTarget};
+pub use headers::HeaderWalk;
 pub use missing::MissingRecords;
 pub use producers::{BatchMetadata, CompletedTxn, ProducerEntry, ProducerError, Producers};
 pub use read::{AbortedPlan, OffsetOutOfRange, ReadPlan, Start};

@@ -14,6 +14,8 @@ mod brokers;
 mod delta;
 pub mod features;
 mod image;
+#[doc(hidden)]
+pub mod incarnation;
 mod lost_from;
 mod partition_config;
 pub mod reconcile;

@@ -10,7 +10,7 @@
 //!
 //! If the leader has compacted records that the follower lacks, one of them may be a tombstone for
 //! a key that the follower has. The follower then discards its log and copies the leader's
-//! (`docs/adr/0021-compaction.md`). `rejoin.rs` has the other reasons to do so.
+//! (`docs/adr/0021-compaction.md`). `rejoin.rs` and `slow_copy.rs` have the other reasons.
 
 use alloc::vec::Vec;
 
@@ -174,7 +174,10 @@ impl Partition {
         if let Some(lost) = self.lost {
             return self.repair(now, lost, &leader, out);
         }
-        if !self.check_rejoin(to, &leader, out) {
+        if self.on_comparison(now, &leader, out)
+            || !self.check_rejoin(to, &leader, out)
+            || self.discards_slow_copy(now, to, &leader, out)
+        {
             return self.maybe_fetch(out);
         }
         match leader.found {

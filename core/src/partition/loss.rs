@@ -24,8 +24,10 @@ pub struct LossConsent {
     pub(crate) unclean_epoch: Option<i32>,
     /// That election is the last one, and chose this replica.
     pub(crate) is_unclean_leader: bool,
-    /// The epoch of that election, while this replica is in neither the ISR nor the ELR.
-    pub(crate) out_of_sync_after: Option<i32>,
+    /// This replica is in neither the ISR nor the ELR.
+    pub(crate) is_out_of_sync: bool,
+    /// The leader may remove tombstones that a copying follower has yet to fetch.
+    pub(crate) has_kafka_leader: bool,
     pub(crate) is_only_replica: bool,
 }
 

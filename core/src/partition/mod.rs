@@ -14,6 +14,7 @@
 
 mod append;
 mod cleaning;
+mod comparison;
 mod completion;
 mod config;
 mod deletion;
@@ -26,6 +27,7 @@ pub(crate) mod probe;
 mod query;
 mod rejoin;
 mod remote;
+mod slow_copy;
 #[cfg(test)]
 mod tests;
 mod transactional;

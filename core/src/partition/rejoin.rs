@@ -17,18 +17,23 @@
 
 use alloc::vec::Vec;
 
-use super::{Found, LeaderLog, Output, Partition, ReplicaFetch};
+use super::{
+    Found, LeaderLog, Output, Partition, ReplicaFetch, comparison::Comparison, slow_copy::SlowCopy,
+};
 use crate::{batch, marks};
 
 /// A leader responds to this fetch offset at once, and does not count it towards the ISR. The
 /// follower thus keeps its log for as long as the leader is unreachable.
-const BEYOND_ANY_LOG: i64 = 1 << 62;
+pub(super) const BEYOND_ANY_LOG: i64 = 1 << 62;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Rejoin {
     last_batch: LastBatch,
-    /// The last leader epoch in which this follower fetched with an empty log.
-    empty_in: Option<i32>,
+    /// The last leader epoch in which this process has reported its log end to a leader, which may
+    /// have added it to the ISR since.
+    reported_in: Option<i32>,
+    pub(super) comparison: Comparison,
+    pub(super) copy: SlowCopy,
 }
 
 /// Whether the leader's log has, or had, the follower's last batch.
@@ -43,12 +48,23 @@ enum LastBatch {
 impl Rejoin {
     pub(super) fn on_new_leader(&mut self) {
         self.last_batch = LastBatch::Unchecked;
+        self.comparison.on_new_leader();
     }
 }
 
 impl Partition {
+    /// Keeps what a follower must remember when its log is reopened.
+    pub(crate) fn continue_from(&mut self, previous: &Self) {
+        (self.rejoin.reported_in, self.rejoin.copy) =
+            (previous.rejoin.reported_in, previous.rejoin.copy);
+        self.rejoin
+            .comparison
+            .continue_from(&previous.rejoin.comparison);
+    }
+
     fn predates_unclean_election(&self) -> bool {
-        let Some(unclean) = self.config.consent.out_of_sync_after else {
+        let consent = self.config.consent;
+        let Some(unclean) = consent.unclean_epoch.filter(|_| consent.is_out_of_sync) else {
             return false;
         };
         let end = self.log.log_end();
@@ -56,17 +72,21 @@ impl Partition {
         self.config.log.compact
             && self.log.log_start() < end
             && unclean <= self.replication.epoch()
-            && last.max(self.rejoin.empty_in) < Some(unclean)
+            && last.max(self.rejoin.reported_in) < Some(unclean)
     }
 
-    /// The fetch offset, if the next fetch only checks the local log.
-    pub(super) fn rejoin_offset(&self) -> Option<i64> {
-        match self.rejoin.last_batch {
-            _ if self.lost.is_some() => None,
-            _ if self.predates_unclean_election() => Some(BEYOND_ANY_LOG),
-            LastBatch::Doubted => Some(self.log.log_end() - 1),
-            LastBatch::Unchecked | LastBatch::Confirmed => None,
+    /// Begins a fetch. Returns its offset, if it only checks the local log.
+    pub(super) fn rejoin_offset(&mut self) -> Option<i64> {
+        if self.lost.is_some() {
+            return None;
         }
+        if self.predates_unclean_election() {
+            return Some(BEYOND_ANY_LOG);
+        }
+        self.rejoin.reported_in = Some(self.replication.epoch());
+        let is_doubted = self.rejoin.last_batch == LastBatch::Doubted;
+        self.comparison_offset()
+            .or(is_doubted.then(|| self.log.log_end() - 1))
     }
 
     /// Applies the table above. Returns whether the follower goes on to apply the response.
@@ -80,9 +100,6 @@ impl Partition {
         if self.predates_unclean_election() {
             self.copy_again(leader.log_start, out);
             return false;
-        }
-        if end <= self.log.log_start() {
-            self.rejoin.empty_in = Some(to.epoch);
         }
         let records = match &leader.found {
             Found::Records(records) if self.rejoin.last_batch != LastBatch::Confirmed => records,

@@ -513,7 +513,7 @@ impl Replica {
             || log_state.first_dirty < self.checkpointed_first_dirty
     }
 
-    fn on_opened(&mut self, now: Now, partition: Partition, out: &mut impl FnMut(Output)) {
+    fn on_opened(&mut self, now: Now, mut partition: Partition, out: &mut impl FnMut(Output)) {
         let State::Reopening(reopen) = self.state else {
             return;
         };
@@ -532,6 +532,9 @@ impl Replica {
         }
         self.state = State::OPEN;
         let had_lost_records = self.has_lost_records();
+        if let Some(previous) = &self.partition {
+            partition.continue_from(previous);
+        }
         self.partition = Some(partition);
         if reopen.has_failed || had_lost_records || self.has_lost_records() {
             out(Output::FaultChanged);

@@ -13,7 +13,7 @@ use ottla::{
     format::{self, FormatError, LogDirectory},
     metadata::{BootstrapSettings, InitialVoters},
     quorum::parse_voter,
-    storage::recover_journal,
+    storage::{accept_lost_tail, recover_journal},
 };
 use ottla_client::text::escape;
 use ottla_core::metadata::features::{
@@ -95,7 +95,8 @@ enum StorageCommand {
 
 #[derive(Debug, Args)]
 struct RecoverArgs {
-    /// The log directories.
+    /// The log directories. With --accept-loss, also the directory of a partition whose last
+    /// segment is missing, short or damaged.
     #[arg(value_name = "DIR", required_unless_present_any = ["config", "from_env"])]
     dirs: Vec<PathBuf>,
     /// Recover all log directories of this server.properties.
@@ -104,7 +105,7 @@ struct RecoverArgs {
     /// Apply KAFKA_* variables, as `ottla server --from-env` does.
     #[arg(long, conflicts_with = "dirs")]
     from_env: bool,
-    /// Give up the records that a missing or damaged journal had. New records get their offsets.
+    /// Give up what a missing or damaged journal or segment had. New records get those offsets.
     #[arg(long)]
     accept_loss: bool,
 }
@@ -349,14 +350,26 @@ async fn recover(io: &RealIo, args: RecoverArgs) -> Result<(), Failure> {
     let mut is_incomplete = false;
     for path in &dirs {
         let dir = path.display();
-        let result = recover_journal(io, path, args.accept_loss).await;
-        let result = result.map_err(|error| match error.kind() {
+        let failed = |error: std::io::Error| match error.kind() {
             ErrorKind::NotFound => Failure::new(format!("{dir} is not a log directory")),
             ErrorKind::WouldBlock => {
                 Failure::new(format!("{dir} is in use")).hint("stop the node first")
             }
             _ => Failure::new(format!("cannot recover {dir}: {error}")),
-        })?;
+        };
+        if args.accept_loss {
+            let path = std::path::absolute(path).map_err(failed)?;
+            if let Some(end) = accept_lost_tail(io, &path).await.map_err(failed)? {
+                tool::print(&format!(
+                    "{dir} was durable below offset {end}. The next start truncates its last \
+                     segment at the first invalid batch.\n"
+                ))?;
+                continue;
+            }
+        }
+        let result = recover_journal(io, path, args.accept_loss)
+            .await
+            .map_err(failed)?;
         result.warnings.iter().for_each(|it| tool::warn(it));
         is_incomplete |= result.is_incomplete;
         let partitions = tool::counted(result.restored, "partition");

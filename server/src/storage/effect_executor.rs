@@ -16,7 +16,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicI64, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -71,6 +71,8 @@ pub(super) struct LogLocation<I: Io> {
     /// The disk space reserved for metadata.
     pub(super) reserves: Arc<Reserves>,
     pub(super) journal: Arc<DirectoryJournal>,
+    /// The offset below which sockets may refer to the segments' pages.
+    pub(super) sent_end: Arc<AtomicI64>,
     /// The index of the log directory.
     pub(super) directory: usize,
     /// Whether this is the metadata log.
@@ -92,6 +94,7 @@ impl<I: Io> Clone for LogLocation<I> {
             verifications: self.verifications.clone(),
             reserves: Arc::clone(&self.reserves),
             journal: Arc::clone(&self.journal),
+            sent_end: Arc::clone(&self.sent_end),
             directory: self.directory,
             is_metadata: self.is_metadata,
             is_in_cluster: self.is_in_cluster,

@@ -24,7 +24,7 @@ use ottla_core::{
 use ottla_io::{Disk, File, Io, OpenMode};
 use tokio::sync::Notify;
 
-pub use self::offline::{JournalRecovery, recover_journal};
+pub use self::offline::{JournalRecovery, accept_lost_tail, recover_journal};
 pub(super) use self::replay::unjournaled_end;
 use super::{
     directory::{META_PROPERTIES, remove_if_exists},
@@ -72,7 +72,7 @@ impl DirectoryJournal {
                 scanned: None,
                 frames: 0,
                 is_stopped: false,
-                is_guarded: guard::is_in(properties),
+                is_guarded: ottla_core::journal::guard::is_in(properties),
                 has_create_failed: false,
                 is_unexplained: false,
             }),

@@ -74,7 +74,7 @@ pub(crate) use directory::{
 };
 pub use error::{CreateError, MoveError, OpenError, ReadError};
 pub use handle::{PartitionHandle, ReadPlan};
-pub use journal::{JournalRecovery, recover_journal};
+pub use journal::{JournalRecovery, accept_lost_tail, recover_journal};
 pub use moving::FutureReplica;
 pub use ottla_core::{
     log::LogConfig,
@@ -618,6 +618,7 @@ impl<I: Io> Shared<I> {
             verifications: self.verifications.clone(),
             reserves: Arc::clone(&self.reserves),
             journal: Arc::clone(&directory.journal),
+            sent_end: Arc::default(),
             directory: index,
             is_in_cluster: self.settings.is_shared,
             is_metadata: name.topic.as_ref() == partition_dirs::METADATA_TOPIC,

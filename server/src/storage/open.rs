@@ -486,7 +486,7 @@ impl<I: Io> RecoveryJob<I> {
                     true => (Start::Unavailable, "will be retried"),
                     false => (
                         Start::Corrupt,
-                        "stays offline. If another replica is intact, stop this node and move the directory away",
+                        "stays offline. If another replica is intact, stop this node and move the directory away. Otherwise restore its files, or give up the end of its last segment with `ottla storage recover --accept-loss DIR`",
                     ),
                 };
                 tracing::error!(

@@ -4,17 +4,19 @@
 use std::{
     io::{self, ErrorKind},
     path::Path,
+    sync::atomic::Ordering,
 };
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use ottla_core::{
+    batch::BatchHeader,
     journal::{Defect, Release, Token},
     limits,
     log::{
-        Effect, FileName, Listed, Log, Recovered, Recovery, RecoveryError, RecoveryInput, Request,
-        Step, TruncationStep, checkpoint, confirmed::ConfirmedOffsets, moving::MOVE_MARKER_FILE,
-        read::Damaged, summary::Owner,
+        Audit, Effect, FileName, HeaderWalk, Listed, Log, Recovered, Recovery, RecoveryError,
+        RecoveryInput, Request, Step, TruncationStep, checkpoint, confirmed::ConfirmedOffsets,
+        moving::MOVE_MARKER_FILE, read::Damaged, summary::Owner,
     },
     partition::{FlushPolicy, Partition, PartitionConfig, TopicPartition},
     replica::{CheckpointedState, OpenFailure},
@@ -201,38 +203,30 @@ pub(super) async fn open<I: Io>(
     mut log_state: CheckpointedState,
 ) -> Result<Partition, RecoverError> {
     let now = location.io.now();
-    let (files, lost_end) = list_without_journal(location, name, &mut log_state).await?;
+    let (mut files, lost_end) = list_without_journal(location, name, &mut log_state).await?;
     if files.iter().any(|file| file.name == MOVE_MARKER_FILE) {
         moving::ensure_marked_active(&location.io, &location.dir).await?;
     }
     let owner = Owner::new(&topic.id().unwrap_or_default().to_string(), name.partition);
-    let mut recovery = Recovery::new(RecoveryInput {
-        config: config.log.clone(),
-        files,
-        recovery_point: log_state.recovery_point,
-        log_start: log_state.log_start,
-        clean: log_state.clean,
-        now: now.wall,
-        seed: location.io.random_u64(),
-    })
-    .of_partition(owner, compacted_below)
-    .with_high_watermark(log_state.high_watermark)
-    .before_truncation(log_state.cut_to);
-    if location.is_in_cluster && !location.is_metadata {
-        // A leader may have the records.
-        recovery = recovery.accept_lost_tail();
-    }
-    let (mut effects, mut read) = (Vec::new(), None);
-    let recovered = loop {
-        let step = recovery.step(read.take(), &mut effects);
-        perform_all(location, &mut effects).await?;
-        match step? {
-            Step::Read(request) => read = Some(read_file(location, request).await?),
-            Step::Done(recovered) => break *recovered,
+    let mut log = loop {
+        let recovery = Recovery::new(RecoveryInput {
+            config: config.log.clone(),
+            files,
+            recovery_point: log_state.recovery_point,
+            log_start: log_state.log_start,
+            clean: log_state.clean,
+            now: now.wall,
+            seed: location.io.random_u64(),
+        });
+        let recovery = recovery.of_partition(owner, compacted_below);
+        let mut log = recover(location, name, recovery, log_state).await?;
+        if log_state.cut_to.is_some() || Box::pin(audit(location, name, &mut log)).await? {
+            break log;
         }
+        files = list(&location.io, &location.dir).await?;
+        files.retain(|it| Token::of_file(&it.name).is_none());
     };
-    report(name, location, &recovered, log_state);
-    let mut log = recovered.log;
+    let mut effects = Vec::new();
     if log_state.cut_to.is_some_and(|it| it < log_state.log_start) && log.size() > 0 {
         // The records below the log start offset may differ from the leader's.
         log.restart_at(log_state.log_start, now.wall, &mut effects);
@@ -252,11 +246,83 @@ pub(super) async fn open<I: Io>(
         log.lose_tail(lost_end);
         location.journal.mark_lost(location.number);
     }
+    // The sockets of the previous process may outlive it.
+    let sent_end = match log_state.cut_to {
+        None => log_state.high_watermark,
+        Some(_) => location.sent_end.load(Ordering::SeqCst),
+    };
+    location
+        .sent_end
+        .store(sent_end.min(log.log_end()), Ordering::SeqCst);
     log.restore_first_dirty(log_state.first_dirty);
     find_unreplicated(location, &mut log, log_state.high_watermark).await?;
+    let last_batch = last_batch(location, &log).await;
     let mut partition = Partition::open(node_id, log, config, log_state.high_watermark);
+    partition.compare_with_leader(last_batch);
     partition.keep_retention_due(log_state.retention_due);
     Ok(partition)
+}
+
+async fn recover<I: Io>(
+    location: &LogLocation<I>,
+    name: &TopicPartition,
+    recovery: Recovery,
+    log_state: CheckpointedState,
+) -> Result<Log, RecoverError> {
+    let mut recovery = recovery
+        .with_high_watermark(log_state.high_watermark)
+        .before_truncation(log_state.cut_to);
+    if location.is_in_cluster && !location.is_metadata {
+        // A leader may have the records.
+        recovery = recovery.accept_lost_tail();
+    }
+    let (mut effects, mut read) = (Vec::new(), None);
+    let recovered = loop {
+        let step = recovery.step(read.take(), &mut effects);
+        perform_all(location, &mut effects).await?;
+        match step? {
+            Step::Read(request) => read = Some(read_file(location, request).await?),
+            Step::Done(recovered) => break *recovered,
+        }
+    };
+    report(name, location, &recovered, log_state);
+    Ok(recovered.log)
+}
+
+/// Runs an [`Audit`]. Returns false if the log must be recovered again.
+async fn audit<I: Io>(
+    location: &LogLocation<I>,
+    name: &TopicPartition,
+    log: &mut Log,
+) -> Result<bool, RecoverError> {
+    let (mut audit, mut read, mut effects) =
+        (Audit::new(log, location.is_in_cluster), None, Vec::new());
+    while let Some(request) = audit.step(log, read.take()) {
+        // An unreadable old segment must not take the partition offline. Fetches report it.
+        read = Some(read_file(location, request).await.unwrap_or_default());
+    }
+    let is_usable = audit.finish(log, &mut effects);
+    if !effects.is_empty() {
+        tracing::warn!(partition = %name, "rebuilt leader epochs or producer snapshots that did not match the log");
+    }
+    perform_all(location, &mut effects).await?;
+    Ok(is_usable)
+}
+
+/// The header of the last batch, if the log may have to follow a leader.
+async fn last_batch<I: Io>(location: &LogLocation<I>, log: &Log) -> Option<BatchHeader> {
+    if !location.is_in_cluster || location.is_metadata {
+        return None;
+    }
+    let (mut walk, mut read, mut last) = (
+        HeaderWalk::new(log, log.log_end() - 1, i64::MAX),
+        None,
+        None,
+    );
+    while let Some(request) = walk.step(log, read.take(), |it| last = Some(*it)) {
+        read = Some(read_file(location, request).await.unwrap_or_default());
+    }
+    last
 }
 
 /// Restores the completed transactions that still hold back the last stable offset.
@@ -283,9 +349,25 @@ async fn truncate<I: Io>(
     let Some(mut truncation) = log.truncate_to(offset, location.io.now().wall) else {
         return Ok(());
     };
+    let was_sent = offset < location.sent_end.load(Ordering::SeqCst);
     let (mut effects, mut read) = (Vec::new(), None);
     loop {
         let step = truncation.step(log, read.take(), &mut effects);
+        let cut = effects
+            .iter()
+            .enumerate()
+            .find_map(|(at, effect)| match *effect {
+                Effect::Truncate {
+                    file: file @ FileName::Log(_),
+                    len: len @ 1..,
+                } => Some((at, file, len)),
+                _ => None,
+            });
+        if let Some((at, file, len)) = cut.filter(|_| was_sent) {
+            let mut earlier = effects.drain(..at).collect();
+            perform_all(location, &mut earlier).await?;
+            Box::pin(location.truncate_by_copy(file, len)).await?;
+        }
         perform_all(location, &mut effects).await?;
         match step? {
             TruncationStep::Read(request) => read = Some(read_file(location, request).await?),

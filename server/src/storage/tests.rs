@@ -612,3 +612,52 @@ fn former_leader_rejects_uncommitted_and_later_appends_with_not_leader() {
         storage.shutdown().await;
     });
 }
+
+#[test]
+fn truncation_of_records_that_sockets_may_hold_leaves_the_old_file_unchanged() {
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
+        let created = storage.create(name(), TOPIC, PartitionConfig::default(), 0);
+        let partition = created.await.unwrap();
+        for value in ["a", "b", "c", "d"] {
+            append(&partition, value).await;
+        }
+        let (location, origin) = (partition.hosted.location(), (partition.hosted.topic, 0));
+        storage.shutdown().await;
+        location.sent_end.store(3, Ordering::SeqCst);
+        let (path, len) = (
+            dir.join("data/orders-0/00000000000000000000.log"),
+            batch(&["a"]).len(),
+        );
+        let intact = io.disk().read(&path).await.unwrap();
+        let old = io
+            .disk()
+            .open(&path, ottla_io::OpenMode::Read)
+            .await
+            .unwrap();
+        for offset in [3, 2] {
+            let state = ottla_core::replica::CheckpointedState {
+                cut_to: Some(offset),
+                ..Default::default()
+            };
+            recovery::open(
+                &location,
+                &name(),
+                origin,
+                1,
+                PartitionConfig::default(),
+                state,
+            )
+            .await
+            .unwrap();
+            assert_eq!(
+                io.disk().read(&path).await.unwrap(),
+                intact[..offset as usize * len]
+            );
+            assert_eq!(
+                ottla_io::File::read_at(&old, 0, 4 * len).await.unwrap(),
+                intact[..3 * len]
+            );
+        }
+    });
+}

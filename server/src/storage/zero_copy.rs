@@ -1,14 +1,52 @@
 //! Reads that leave the records in the page cache, for a connection to send from there.
 
+use std::{io, sync::atomic::Ordering};
+
 use ottla_core::{
-    log::{FileName, index::txn::AbortedTxn, read::find_span},
+    log::{FileName, FileSuffix, index::txn::AbortedTxn, read::find_span},
     marks,
 };
-use ottla_io::{File, Io, OpenMode};
+use ottla_io::{Disk, File, Io, OpenMode};
 use ottla_wire::codec::SHARE_FROM;
 
-use super::{PartitionHandle, ReadPlan};
+use super::{PartitionHandle, ReadPlan, effect_executor::LogLocation};
 use crate::file_records::{FILE_RECORDS_BYTES_MAX, FileRecords};
+
+/// The size of one read and write of [`LogLocation::truncate_by_copy`].
+const COPY_BYTES: usize = 1 << 20;
+
+impl<I: Io> LogLocation<I> {
+    /// Replaces a segment with a copy of its first `len` bytes. A truncation in place would zero
+    /// the rest of the last page, also for a socket that has yet to deliver it.
+    pub(super) async fn truncate_by_copy(&self, file: FileName, len: u64) -> io::Result<()> {
+        let (disk, path) = (
+            self.io.disk(),
+            self.dir.join(file.with_suffix(FileSuffix::Cleaned)),
+        );
+        let copy = async {
+            let from = self.open(file, OpenMode::Read).await?;
+            let to = disk.open(&path, OpenMode::CreateNew).await?;
+            for at in (0..len).step_by(COPY_BYTES) {
+                let count = COPY_BYTES.min((len - at) as usize);
+                let bytes = from.read_at(at, count).await?;
+                if bytes.len() < count {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+                to.write_at(at, vec![bytes]).await?;
+            }
+            to.sync_data().await?;
+            disk.rename(&path, &self.path(file)).await
+        };
+        let copied = copy.await;
+        self.files.forget(self.number, file);
+        if copied.is_err() {
+            // Otherwise the next recovery removes it.
+            let _ = disk.remove_file(&path).await;
+            return copied;
+        }
+        disk.sync_dir(&self.dir).await
+    }
+}
 
 impl<I: Io> PartitionHandle<I> {
     /// Like [`PartitionHandle::read_with_aborted`], for a plan that ends at or below the high
@@ -38,6 +76,10 @@ impl<I: Io> PartitionHandle<I> {
         range.truncate(span.len);
         let aborted = self.aborted_before(plan, span.next_offset).await.ok()?;
         let end = position + span.len as u64;
+        let location = self.hosted.location();
+        location
+            .sent_end
+            .fetch_max(span.next_offset, Ordering::SeqCst);
         let truncations = {
             let mut state = self.hosted.state();
             if state.replica.reopen_count() != plan.reopen_count {

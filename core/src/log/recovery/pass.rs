@@ -466,7 +466,7 @@ impl Recovery {
     fn prune_snapshots(
         &self,
         segments: &VecDeque<Segment>,
-        log_end: i64,
+        (replayed_from, log_end): (i64, i64),
         committed: Option<i64>,
         out: &mut Vec<Effect>,
     ) -> BTreeSet<i64> {
@@ -474,6 +474,18 @@ impl Recovery {
         let mut to_remove: Vec<i64> = snapshots.split_off(&(log_end + 1)).into_iter().collect();
         to_remove.extend(stray_snapshots(&snapshots, segments, committed));
         to_remove.extend(snapshots.range(..segments[0].base));
+        // A truncation starts from the snapshot that this pass has checked, or one that it wrote.
+        let unchecked = replayed_from.max(self.log_start) + 1..=self.truncation.unwrap_or(-1);
+        let is_base = |offset| {
+            segments
+                .binary_search_by_key(offset, Segment::base_offset)
+                .is_ok()
+        };
+        to_remove.extend(
+            snapshots
+                .iter()
+                .filter(|it| unchecked.contains(*it) && !is_base(*it)),
+        );
         snapshots.retain(|offset| !to_remove.contains(offset));
         if !to_remove.is_empty() {
             let names = to_remove
@@ -519,7 +531,7 @@ impl Recovery {
             producers = Producers::default();
         }
         let committed = has_markers(&producers, &segments).then_some(self.high_watermark);
-        let snapshots = self.prune_snapshots(&segments, log_end, committed, out);
+        let snapshots = self.prune_snapshots(&segments, (pass.from, log_end), committed, out);
         let mut epochs = core::mem::take(&mut self.epochs);
         let cut_epochs = epochs.truncate_from_end(log_end) | epochs.truncate_from_start(log_start);
         let sealed_bytes = segments.iter().rev().skip(1).map(Segment::size).sum();

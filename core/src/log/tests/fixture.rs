@@ -30,6 +30,7 @@ pub(super) struct Fixture {
     pub(super) reads: Vec<Request>,
     pub(super) accepts_lost_tail: bool,
     pub(super) high_watermark: i64,
+    pub(super) truncation: Option<i64>,
 }
 
 pub(super) fn small_config() -> LogConfig {
@@ -72,6 +73,7 @@ impl Fixture {
             reads: Vec::new(),
             accepts_lost_tail: false,
             high_watermark: -1,
+            truncation: None,
         }
     }
 
@@ -158,6 +160,7 @@ impl Fixture {
             now: self.now,
             seed: 7,
         })
+        .before_truncation(self.truncation)
         .with_high_watermark(self.high_watermark);
         if self.accepts_lost_tail {
             recovery = recovery.accept_lost_tail();

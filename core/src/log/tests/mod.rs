@@ -1,6 +1,7 @@
 //! Fixtures shared by the log's tests.
 
 mod anchors;
+mod audit;
 mod compaction;
 mod derived;
 mod disk;

@@ -25,7 +25,7 @@ pub use self::{
 };
 use super::{
     ConfigResource, MetadataDelta, MetadataImage, PartitionImage, ResourceType, TopicImage,
-    partition_config,
+    incarnation, partition_config,
 };
 use crate::{
     config::{Entries, Layers},
@@ -245,10 +245,11 @@ impl<'a> Reconciler<'a> {
         config.consent.unclean_epoch = partition.unclean_epoch;
         config.consent.is_unclean_leader = partition.leader == self.node_id
             && partition.unclean_epoch == Some(partition.leader_epoch);
-        config.consent.out_of_sync_after = partition.unclean_epoch.filter(|_| {
-            !partition.is_in_sync(self.node_id)
-                && !partition.eligible_leader_replicas.contains(&self.node_id)
-        });
+        config.consent.is_out_of_sync = !partition.is_in_sync(self.node_id)
+            && !partition.eligible_leader_replicas.contains(&self.node_id);
+        let leader = self.image.broker(partition.leader);
+        config.consent.has_kafka_leader =
+            leader.is_some_and(|it| incarnation::is_kafkas(it.incarnation));
         config.consent.is_only_replica = self.is_standalone || partition.replicas.len() == 1;
         Ledger::of(self.image).configure(key, &mut config.remote);
         config.remote.is_out_of_sync = config.remote.is_readable()

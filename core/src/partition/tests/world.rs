@@ -481,7 +481,11 @@ impl World {
         }
         let high_watermark = self.partition.offsets().high_watermark;
         let config = self.config.clone();
-        self.partition = Partition::open(self.me, log, config, high_watermark);
+        let mut partition = Partition::open(self.me, log, config, high_watermark);
+        if cut_to.is_some() {
+            partition.continue_from(&self.partition);
+        }
+        self.partition = partition;
         self.reopen = None;
         (self.fetch, self.proposal) = (None, None);
         match self.role {

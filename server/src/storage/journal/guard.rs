@@ -8,27 +8,13 @@ use std::{
     path::Path,
 };
 
-use ottla_core::{journal::GUARD_DIR, log::checkpoint::JOURNAL_GUARD_LINE};
+use ottla_core::{
+    journal::{GUARD_DIR, guard::without_line},
+    log::checkpoint::JOURNAL_GUARD_LINE,
+};
 use ottla_io::{Disk, File, OpenMode};
 
 use crate::storage::directory::META_PROPERTIES;
-
-/// Whether these contents of `meta.properties` have the guard's line.
-pub(super) fn is_in(properties: &[u8]) -> bool {
-    without_line(properties) != before_zeros(properties)
-}
-
-/// A power loss while the line is truncated can leave zeros in its place.
-fn before_zeros(properties: &[u8]) -> &[u8] {
-    let last = properties.iter().rposition(|byte| *byte != 0);
-    &properties[..last.map_or(0, |at| at + 1)]
-}
-
-fn without_line(properties: &[u8]) -> Vec<u8> {
-    let lines = before_zeros(properties).split_inclusive(|byte| *byte == b'\n');
-    let lines = lines.filter(|line| line.trim_ascii() != JOURNAL_GUARD_LINE.as_bytes());
-    lines.flatten().copied().collect()
-}
 
 /// Durably creates the guard. Returns the length of `meta.properties` without its line.
 pub(super) async fn create(disk: &impl Disk, log_dir: &Path) -> io::Result<u64> {
@@ -72,19 +58,4 @@ async fn remove_line(disk: &impl Disk, path: &Path) -> io::Result<()> {
     let file = disk.open(path, OpenMode::ReadWrite).await?;
     file.truncate(plain.len() as u64).await?;
     file.sync_data().await
-}
-
-#[cfg(test)]
-mod tests {
-    use ottla_core::log::checkpoint::parse_meta_properties;
-
-    use super::*;
-
-    #[test]
-    fn zeros_in_place_of_the_line_are_ignored_and_removed() {
-        let plain = b"version=1\nnode.id=1\ncluster.id=c\n";
-        let torn = [&plain[..], &[0; 57]].concat();
-        assert_eq!(parse_meta_properties(&torn).unwrap().cluster_id, "c");
-        assert_eq!((is_in(&torn), without_line(&torn)), (false, plain.into()));
-    }
 }

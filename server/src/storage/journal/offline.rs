@@ -51,11 +51,7 @@ pub async fn recover_journal<I: Io>(
     let _lock = disk.lock(&log_dir.join(LOCK)).await?;
     let entries = disk.list(log_dir).await?;
     let contents = replay::read(disk, log_dir).await?;
-    let points_path = log_dir.join(RECOVERY_POINT);
-    let mut points = match disk.read(&points_path).await {
-        Err(error) if error.kind() == ErrorKind::NotFound => Offsets::new(),
-        read => checkpoint::parse_offsets(&read?).unwrap_or_default(),
-    };
+    let mut points = read_points(disk, log_dir).await?;
     let mut restored = Vec::new();
     for entry in entries.iter().filter(|it| it.is_dir) {
         let DirKind::Partition(name) = partition_dirs::parse(&entry.name) else {
@@ -85,11 +81,7 @@ pub async fn recover_journal<I: Io>(
         disk.sync_dir(log_dir).await?;
     }
     if accepts_loss && !result.warnings.is_empty() {
-        let lines = points
-            .iter()
-            .map(|(key, point)| (key.0.as_str(), key.1, *point));
-        disk.replace(&points_path, checkpoint::format_offsets(lines))
-            .await?;
+        write_points(disk, log_dir, &points).await?;
     }
     for (dir, tokens) in &restored {
         replay::remove_tokens(io, dir, tokens).await?;
@@ -106,6 +98,55 @@ pub async fn recover_journal<I: Io>(
         disk.sync_dir(log_dir).await?;
     }
     Ok(result)
+}
+
+/// Lets the next start truncate the last segment of the partition in `dir` at its first invalid
+/// batch, although later records were durable. Returns the former recovery point, or `None` if
+/// `dir` is not the directory of a topic's partition.
+///
+/// # Errors
+/// `WouldBlock` if a node is using the log directory.
+#[doc(hidden)]
+pub async fn accept_lost_tail<I: Io>(io: &I, dir: &Path) -> io::Result<Option<i64>> {
+    let (disk, name) = (
+        io.disk(),
+        dir.file_name().unwrap_or_default().to_string_lossy(),
+    );
+    let (DirKind::Partition(name), Some(log_dir)) = (partition_dirs::parse(&name), dir.parent())
+    else {
+        return Ok(None);
+    };
+    let files = recovery::list(io, dir).await?;
+    if *name.topic == *METADATA_TOPIC || files.iter().any(|it| it.name == META_PROPERTIES) {
+        return Ok(None);
+    }
+    disk.metadata(&log_dir.join(META_PROPERTIES)).await?;
+    let _lock = disk.lock(&log_dir.join(LOCK)).await?;
+    remove_if_exists(io, &log_dir.join(CLEAN_SHUTDOWN)).await?;
+    disk.sync_dir(log_dir).await?;
+    let mut points = read_points(disk, log_dir).await?;
+    let point = points
+        .entry((name.topic.to_string(), name.partition))
+        .or_default();
+    let former = *point;
+    *point = former.min(replay::unjournaled_end(&files));
+    write_points(disk, log_dir, &points).await?;
+    Ok(Some(former))
+}
+
+async fn read_points(disk: &impl Disk, log_dir: &Path) -> io::Result<Offsets> {
+    match disk.read(&log_dir.join(RECOVERY_POINT)).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Offsets::new()),
+        read => Ok(checkpoint::parse_offsets(&read?).unwrap_or_default()),
+    }
+}
+
+async fn write_points(disk: &impl Disk, log_dir: &Path, points: &Offsets) -> io::Result<()> {
+    let lines = points
+        .iter()
+        .map(|(key, point)| (key.0.as_str(), key.1, *point));
+    let contents = checkpoint::format_offsets(lines);
+    disk.replace(&log_dir.join(RECOVERY_POINT), contents).await
 }
 
 /// The checkpointed partitions that have no directory.

@@ -159,3 +159,24 @@ fn offline_recovery_gives_up_records_only_with_consent() {
         assert_eq!(values(&partition, Isolation::LogEnd).await, VALUES[..4]);
     });
 }
+
+#[test]
+fn log_below_its_recovery_point_is_offline_until_that_loss_is_accepted() {
+    run(|io, dir| async move {
+        crash_and_lose_journal(&io, &dir).await;
+        let token = token_files(&io, &dir).await.remove(0);
+        io.disk().remove_file(&token).await.unwrap();
+        let (storage, log) = (open(&io, &dir).await, dir.join("data/orders-0"));
+        assert!(storage.get(&name()).unwrap().fault().is_some());
+        assert!(accept_lost_tail(&io, &log).await.is_err());
+        storage.shutdown().await;
+        assert_eq!(
+            accept_lost_tail(&io, &dir.join("data")).await.unwrap(),
+            None
+        );
+        assert_eq!(accept_lost_tail(&io, &log).await.unwrap(), Some(6));
+        let storage = open(&io, &dir).await;
+        let partition = storage.get(&name()).unwrap();
+        assert_eq!(values(&partition, Isolation::LogEnd).await, VALUES[..4]);
+    });
+}

@@ -30,7 +30,7 @@ fn follow(node: &mut World, epoch: i32, log: &Model, committed: i64, unclean: Op
     }));
     node.config.log.compact = true;
     node.config.consent.unclean_epoch = unclean;
-    node.config.consent.out_of_sync_after = unclean;
+    node.config.consent.is_out_of_sync = true;
     node.step(Input::Configure(Box::new(node.config.clone())));
     node.role = AssignedRole::Follow { epoch, leader: 0 };
     node.step(Input::Follow { epoch, leader: 0 });
@@ -95,5 +95,100 @@ proptest! {
         prop_assert_eq!(&stored(&node), &leader);
         let is_copied_twice = follow(&mut node, 2, &leader, i64::MAX, Some(1));
         prop_assert!(!is_copied_twice || leader.is_empty());
+    }
+}
+
+/// Responds to the pending fetch a second later. Returns whether the follower reopens its log.
+fn respond(node: &mut World, high_watermark: i64, found: Found) -> bool {
+    node.now.monotonic = node
+        .now
+        .monotonic
+        .after(crate::time::Duration::from_secs(1));
+    let to = node.partition.pending_fetch().unwrap();
+    let leader = LeaderLog {
+        log_start: 0,
+        high_watermark,
+        found,
+    };
+    node.step(Input::LeaderAnswered { to, leader });
+    node.run_until_idle();
+    let reopens = node.reopen.is_some();
+    if reopens {
+        node.open(0, node.reopen);
+    }
+    reopens
+}
+
+#[test]
+fn follower_that_may_have_joined_the_isr_keeps_its_copy_when_its_log_is_reopened() {
+    let (mut node, log) = (Replicas::node(1, 1, 1), model(4, i64::MAX, 0));
+    follow(&mut node, 0, &log, i64::MAX, None);
+    assert!(follow(&mut node, 1, &log, i64::MAX, Some(1)));
+    node.open(0, Some(4));
+    assert!(!follow(&mut node, 2, &log, i64::MAX, Some(1)));
+}
+
+proptest! {
+    #[test]
+    fn slow_copy_from_kafka_has_no_value_whose_tombstone_it_missed(
+        (value, tombstone, cleaned_at) in (0..4_i64, 4..7_i64, 0..20),
+        removed in prop_oneof![Just(0), any::<u16>()],
+    ) {
+        let mut node = Replicas::node(1, 1, 1);
+        node.config.consent.has_kafka_leader = true;
+        node.config.log.compaction.delete_retention_ms = 0;
+        follow(&mut node, 0, &Model::new(), 0, None);
+        let mut log = model(8, i64::MAX, removed & !(1 << tombstone));
+        for step in 0..32 {
+            log.retain(|offset, _| step < cleaned_at || ![value, tombstone].contains(offset));
+            let next = log.range(node.partition.log().log_end()..).next();
+            respond(&mut node, 8, Found::Records(next.map(encode).unwrap_or_default()));
+            let has = |offset| stored(&node).contains_key(&offset);
+            prop_assert!(!has(7) || !has(value) || has(tombstone));
+        }
+        prop_assert_eq!(node.partition.log().log_end(), 8);
+    }
+}
+
+#[test]
+fn follower_with_other_records_in_the_same_epoch_keeps_them_and_stays_out_of_the_isr() {
+    let own = encode((&3, &0));
+    let mut other = BatchBuilder::new().base_offset(3).leader_epoch(0);
+    other.push(0, Some(b"other"), None).unwrap();
+    let other = other.build();
+    for (batch, is_accepted, next_offset) in [
+        (own.clone(), false, Some(4)),
+        (encode((&5, &0)), false, Some(4)),
+        (other.clone(), false, None),
+        (other, true, Some(0)),
+    ] {
+        let mut node = Replicas::node(1, 1, 1);
+        node.config.consent.allows_unclean_elections = is_accepted;
+        follow(&mut node, 0, &model(4, i64::MAX, 0), 4, None);
+        node.partition
+            .compare_with_leader(crate::batch::read_header(&own));
+        node.role = AssignedRole::Follow {
+            epoch: 1,
+            leader: 0,
+        };
+        node.step(Input::Follow {
+            epoch: 1,
+            leader: 0,
+        });
+        respond(
+            &mut node,
+            6,
+            Found::Parted(EpochEnd {
+                leader_epoch: 0,
+                end_offset: 6,
+            }),
+        );
+        assert_eq!(node.partition.pending_fetch().unwrap().offset, 3);
+        assert_eq!(respond(&mut node, 6, Found::Records(batch)), is_accepted);
+        assert_eq!(
+            node.partition.pending_fetch().map(|it| it.offset),
+            next_offset
+        );
+        assert_eq!(node.partition.loss_alert().is_some(), next_offset.is_none());
     }
 }
