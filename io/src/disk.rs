@@ -82,7 +82,8 @@ pub trait Disk: Clone + Send + Sync + 'static {
     fn metadata(&self, path: &Path) -> impl Future<Output = Result<Entry>> + Send;
 
     /// A number that a file keeps when it is renamed or written, and that a copy of it does not
-    /// have. 0 if the backend has none.
+    /// have. 0 if the backend has none. On a real disk, the upper half is the file's birth time in
+    /// nanoseconds since 1970, or 0.
     fn identity(&self, path: &Path) -> impl Future<Output = Result<u128>> + Send {
         async move { self.metadata(path).await.map(|_| 0) }
     }

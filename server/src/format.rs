@@ -58,9 +58,13 @@ pub async fn mark_restored<I: Io>(
     if is_restored {
         point = CommitPoint::read(disk, &dir).await;
         point.is_copy = true;
-        // Tiered storage recognises a copied cluster by the identity of this file.
+        // Tiered storage recognises a copied cluster by the identity of these files.
         let identity = root.join(ottla_core::log::remote::changes::IDENTITY_FILE);
         storage::remove_if_exists(io, &identity).await?;
+        let bootstrap = root.join(crate::metadata::BOOTSTRAP);
+        if let Ok(contents) = disk.read(&bootstrap).await {
+            disk.replace(&bootstrap, contents).await?;
+        }
         // One directory without its marker makes the broker's restart unclean.
         storage::remove_if_exists(io, &root.join(storage::CLEAN_SHUTDOWN)).await?;
         disk.sync_dir(root).await?;

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, io, process::ExitCode};
 
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use ottla_client::admin::{ConfigAlteration, ConfigResource, ResourceType};
+use ottla_client::admin::{Admin, ConfigAlteration, ConfigResource, ResourceType};
 use ottla_core::{
     limits::REMOTE_CHUNK_BYTES,
     log::remote::{Manifest, RemoteSegment, claim::Owner, ledger, names},
@@ -43,6 +43,13 @@ enum TieredCommand {
         /// whose offsets this cluster has used again.
         #[arg(long)]
         accept_loss: bool,
+        /// Where this cluster has used offsets again, give up its own records and continue after
+        /// the store's.
+        #[arg(long, conflicts_with = "accept_loss")]
+        keep_store: bool,
+        /// Do not ask whether the topics' retention may apply to the store.
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Copies a cluster's objects to an empty store, which a clone of the cluster can then use.
     Copy {
@@ -62,7 +69,16 @@ pub(crate) fn run(args: TieredArgs) -> ExitCode {
             TieredCommand::TakeOver {
                 cluster,
                 accept_loss,
-            } => take_over(&io, &cluster, accept_loss).await,
+                keep_store,
+                yes,
+            } => {
+                let terms = match (accept_loss, keep_store) {
+                    (true, _) => ledger::ACCEPT_LOSS,
+                    (_, true) => ledger::KEEP_STORE,
+                    _ => "true",
+                };
+                take_over(&io, &cluster, terms, yes).await
+            }
             TieredCommand::Copy {
                 from,
                 to,
@@ -78,22 +94,73 @@ pub(crate) fn run(args: TieredArgs) -> ExitCode {
     })
 }
 
-async fn take_over(io: &RealIo, cluster: &Cluster, accepts_loss: bool) -> Result<(), Failure> {
+async fn take_over(
+    io: &RealIo,
+    cluster: &Cluster,
+    terms: &'static str,
+    yes: bool,
+) -> Result<(), Failure> {
     let admin = cluster.session(io).await?.admin()?;
+    let rows = deleting_topics(&admin).await?;
+    if !rows.is_empty() {
+        tool::print("The brokers will delete from the store what these settings do not keep.\n")?;
+        tool::print_table(
+            &[
+                "TOPIC",
+                "REMOTE.STORAGE.ENABLE",
+                "RETENTION.MS",
+                "RETENTION.BYTES",
+            ],
+            &rows,
+        )?;
+        tool::confirm(yes)?;
+    }
     let all_brokers = ConfigResource {
         kind: ResourceType::Broker,
         name: "".into(),
     };
-    let value = if accepts_loss {
-        ledger::ACCEPT_LOSS
-    } else {
-        "true"
-    };
-    let request = [ConfigAlteration::set(ledger::TAKE_OVER, value)];
+    let request = [ConfigAlteration::set(ledger::TAKE_OVER, terms)];
     admin.alter_configs(&all_brokers, &request, false).await?;
     tool::print(
         "the brokers are taking over their store; `ottla cluster health --wait` shows the result",
     )
+}
+
+/// The topics whose settings delete remote records. A backup may have older ones than the store.
+async fn deleting_topics(admin: &Admin<RealIo>) -> Result<Vec<Vec<String>>, Failure> {
+    let keys = [
+        "remote.storage.enable",
+        "retention.ms",
+        "retention.bytes",
+        "remote.log.delete.on.disable",
+    ];
+    let topics: Vec<_> = admin
+        .list_topics()
+        .await?
+        .into_iter()
+        .map(|it| it.name)
+        .collect();
+    let mut rows = Vec::new();
+    for (topic, entries) in admin
+        .describe_topic_configs(&topics, &keys.map(Into::into))
+        .await?
+    {
+        let entries = entries.map_err(|error| tool::named(&topic, error.into()))?;
+        let [enabled, ms, bytes, deletes] = keys.map(|key| {
+            tool::cell(
+                entries
+                    .iter()
+                    .find(|it| *it.name == *key)
+                    .and_then(|it| it.value.as_ref()),
+            )
+        });
+        if enabled == "true" && (ms != "-1" || bytes != "-1")
+            || enabled != "true" && deletes == "true"
+        {
+            rows.push(vec![topic.to_string(), enabled, ms, bytes]);
+        }
+    }
+    Ok(rows)
 }
 
 /// Returns the number of partitions. The owner is written last, so no cluster uses a partial copy.

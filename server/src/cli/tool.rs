@@ -7,7 +7,7 @@ use std::{
     borrow::Cow,
     fmt::Write as _,
     future::Future,
-    io::{self, IsTerminal, Write},
+    io::{self, BufRead as _, IsTerminal, Read as _, Write},
     process::ExitCode,
 };
 
@@ -215,6 +215,24 @@ pub(crate) fn named(resource: &str, error: AdminError) -> Failure {
             error.into()
         }
         other => other.into(),
+    }
+}
+
+pub(crate) fn confirm(yes: bool) -> Result<(), Failure> {
+    if yes {
+        return Ok(());
+    }
+    let declined = || Failure::new("nothing was changed");
+    if !io::stdin().is_terminal() {
+        return Err(declined().hint("pass --yes to proceed without a terminal"));
+    }
+    write!(io::stderr(), "Proceed? [y/N] ")?;
+    let mut reply = String::new();
+    // A terminal's line has at most 4,096 bytes.
+    io::stdin().lock().take(4096).read_line(&mut reply)?;
+    match reply.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(declined()),
     }
 }
 

@@ -12,14 +12,14 @@ use ottla_core::{
         ledger::Ledger,
         names,
     },
-    time::Instant,
+    time::{Instant, Timestamp},
 };
 use ottla_io::{Disk, Io};
-use ottla_wire::messages::AlterPartitionRequest;
+use ottla_wire::{messages::AlterPartitionRequest, records::BatchHeader};
 use tokio::sync::{Mutex, mpsc};
 
 use crate::{
-    metadata::Metadata,
+    metadata::{BOOTSTRAP, Metadata},
     storage::{Cluster, Operation, Remote, Storage},
 };
 
@@ -163,6 +163,22 @@ impl<I: Io> LedgerClient<I> {
             .report(Operation::Commit, names::OWNER, io::Error::other(why))
     }
 
+    /// For a directory from before the ledger: compares the age of a file that only formatting
+    /// writes with the timestamp in it.
+    async fn has_copied_files(&self) -> bool {
+        let path = self
+            .metadata
+            .cache
+            .settings()
+            .metadata_log_dir
+            .join(BOOTSTRAP);
+        let contents = self.io.disk().read(&path).await.unwrap_or_default();
+        let born = self.io.disk().identity(&path).await.unwrap_or(0) >> 64;
+        let born = Timestamp((born / 1_000_000) as i64);
+        let header = contents.first_chunk().map(BatchHeader::read);
+        header.is_none_or(|it| claim::is_copied_file(Timestamp(it.max_timestamp), born))
+    }
+
     async fn check_owner(
         &self,
         mut intent: Intent,
@@ -188,7 +204,16 @@ impl<I: Io> LedgerClient<I> {
                     self.io.sleep(METADATA_LAG).await;
                 }
                 Step::Done(access) => return Ok(access),
-                Step::Record(claim) => {
+                Step::Record(mut claim) => {
+                    if claim.is_first()
+                        && !store.list(names::TOPICS).await?.is_empty()
+                        && self.has_copied_files().await
+                    {
+                        tracing::warn!(
+                            "this cluster may be a copy of the one that wrote to its store, so it deletes nothing there: if it is the only one, run `ottla tiered take-over`"
+                        );
+                        claim = claim.provisional();
+                    }
                     store.probe(cache.node_id()).await?;
                     self.submit(&Change::Claim(claim)).await?;
                     if intent == Intent::Renew {

@@ -10,7 +10,8 @@ use crate::{
     controller::is_internal,
     log::remote::{
         KAFKA_METADATA_TOPIC,
-        ledger::{ACCEPT_LOSS, Ledger, TAKE_OVER},
+        claim::Terms,
+        ledger::{ACCEPT_LOSS, KEEP_STORE, Ledger, TAKE_OVER},
     },
     metadata::MetadataImage,
 };
@@ -82,12 +83,17 @@ pub(super) fn switch(
 
 /// The ledger's record for this value of [`TAKE_OVER`].
 pub(super) fn take_over(image: &MetadataImage, value: &str) -> Result<MetadataRecord, ApiError> {
-    match value {
-        "true" | ACCEPT_LOSS => Ok(Ledger::of(image).request_take_over(value == ACCEPT_LOSS)),
-        _ => Err(invalid(format!(
-            "{TAKE_OVER} must be true or {ACCEPT_LOSS}."
-        ))),
-    }
+    let terms = match value {
+        "true" => Terms::Plain,
+        ACCEPT_LOSS => Terms::AcceptLoss,
+        KEEP_STORE => Terms::KeepStore,
+        _ => {
+            return Err(invalid(format!(
+                "{TAKE_OVER} must be true, {ACCEPT_LOSS} or {KEEP_STORE}."
+            )));
+        }
+    };
+    Ok(Ledger::of(image).request_take_over(terms))
 }
 
 /// A local limit is -2 to follow the total limit. Any other negative limit is unlimited.

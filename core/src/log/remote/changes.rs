@@ -20,7 +20,7 @@ use ottla_wire::{
 
 use super::{
     Entry, PartitionKey,
-    claim::{Claim, Phase},
+    claim::{Claim, Phase, Terms},
     format::words,
     ledger::{self, CLAIM, COPIED, DISK, LOG, Ledger, PERIOD, log_key},
 };
@@ -247,10 +247,10 @@ impl Ledger<'_> {
     }
 
     /// The record for the operator's request that the brokers take over their configured store.
-    pub(crate) fn request_take_over(self, accepts_loss: bool) -> MetadataRecord {
+    pub(crate) fn request_take_over(self, terms: Terms) -> MetadataRecord {
         let mut claim = self.claim();
         claim.version += 1;
-        (claim.phase, claim.accepts_loss) = (Phase::TakeOverRequested, accepts_loss);
+        (claim.phase, claim.terms) = (Phase::TakeOverRequested, terms);
         set(CLAIM, Some(&claim.numbers()))
     }
 

@@ -20,6 +20,10 @@ use alloc::{format, vec::Vec};
 use bytes::Bytes;
 
 use super::{Stop, format::words, ledger::Ledger};
+use crate::time::Timestamp;
+
+/// The time between the timestamp in a formatted directory and the creation of its file.
+const FORMAT_MS_MAX: u64 = 500;
 
 const RELEASED: i64 = 0;
 const ABSENT: i64 = -1;
@@ -75,6 +79,20 @@ pub(super) enum Phase {
     TakeOverRequested,
 }
 
+/// What the cluster may give up in its store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Terms {
+    /// What its users delete.
+    #[default]
+    Plain,
+    /// In a take-over, also remote records that are lost, or whose offsets it has used again.
+    AcceptLoss,
+    /// In a take-over, its local records at offsets that the store has.
+    KeepStore,
+    /// Nothing. It runs on copied files, and release cb0bf6a7 recorded no owner in the store.
+    Provisional,
+}
+
 /// The cluster's record of its store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Claim {
@@ -83,8 +101,7 @@ pub struct Claim {
     pub(super) store: i64,
     /// Counts the take-overs.
     pub(super) generation: i64,
-    /// Whether the last take-over has accepted the loss of remote records.
-    pub(super) accepts_loss: bool,
+    pub(super) terms: Terms,
     pub(super) phase: Phase,
     pub(super) previous: i64,
     pub(super) token: i64,
@@ -95,6 +112,28 @@ impl Claim {
     #[must_use]
     pub fn generation(&self) -> i64 {
         self.generation
+    }
+
+    /// Whether this announces the first token of a store, without a take-over.
+    #[must_use]
+    pub fn is_first(&self) -> bool {
+        (self.generation, self.phase, self.previous) == (0, Phase::Announced, ABSENT)
+    }
+
+    /// The first claim of a copied cluster on a store that release cb0bf6a7 has written to. The
+    /// original may still need every object, so the cluster deletes none before a take-over.
+    #[must_use]
+    pub fn provisional(self) -> Self {
+        Self {
+            terms: Terms::Provisional,
+            ..self
+        }
+    }
+
+    /// See [`Claim::provisional`].
+    #[must_use]
+    pub fn is_provisional(&self) -> bool {
+        self.terms == Terms::Provisional
     }
 
     /// Whether the operator waits for a broker to take the store over.
@@ -108,7 +147,7 @@ impl Claim {
             self.version,
             self.store,
             self.generation,
-            self.accepts_loss.into(),
+            self.terms as i64,
             self.phase as i64,
             self.previous,
             self.token,
@@ -116,18 +155,32 @@ impl Claim {
     }
 
     pub(super) fn parse(numbers: &[i64]) -> Option<Self> {
-        let [version, store, generation, loss, phase, previous, token] = numbers.try_into().ok()?;
+        let [version, store, generation, terms, phase, previous, token] =
+            numbers.try_into().ok()?;
+        let all_terms = [
+            Terms::Plain,
+            Terms::AcceptLoss,
+            Terms::KeepStore,
+            Terms::Provisional,
+        ];
         let phases = [Phase::Held, Phase::Announced, Phase::TakeOverRequested];
         Some(Self {
             version,
             store,
             generation,
-            accepts_loss: loss != 0,
+            terms: all_terms.into_iter().find(|it| *it as i64 == terms)?,
             phase: phases.into_iter().find(|it| *it as i64 == phase)?,
             previous,
             token,
         })
     }
+}
+
+/// Whether a file that was `born` at this time is a copy of one whose contents were `written` then.
+/// Without a birth time, nothing proves that it is not.
+#[must_use]
+pub fn is_copied_file(written: Timestamp, born: Timestamp) -> bool {
+    born.0.abs_diff(written.0) > FORMAT_MS_MAX
 }
 
 /// Why a broker examines the store's owner.
@@ -190,7 +243,11 @@ pub fn decide(ledger: Ledger<'_>, owner: Option<Owner>, intent: Intent, random: 
         return Step::Record(claim);
     } else if is_requested || is_related && seen == RELEASED {
         claim.generation += 1;
-        claim.accepts_loss &= is_requested;
+        claim.terms = if is_requested {
+            claim.terms
+        } else {
+            Terms::Plain
+        };
     } else if owner.is_none() && !ledger.has_logs() {
         if intent != Intent::Write {
             return Step::Done(Access::Unclaimed);

@@ -30,8 +30,11 @@ pub const PREFIX: &str = "ottla.tiering.";
 /// Setting this key for all brokers requests a take-over. It is not stored.
 pub const TAKE_OVER: &str = "ottla.tiering.take.over";
 
-/// The value of [`TAKE_OVER`] that also accepts the loss of objects. The other one is `true`.
+/// The value of [`TAKE_OVER`] that also accepts the loss of objects. The plain one is `true`.
 pub const ACCEPT_LOSS: &str = "accept-loss";
+
+/// The value of [`TAKE_OVER`] that gives up local records whose offsets the store has.
+pub const KEEP_STORE: &str = "keep-store";
 
 pub(super) const CLAIM: &str = "ottla.tiering.claim";
 pub(super) const COPIED: &str = "ottla.tiering.copied";
@@ -113,6 +116,16 @@ impl<'a> Ledger<'a> {
         topics
             .filter(|topic| self.image.topic_by_id(*topic).is_none())
             .collect()
+    }
+
+    /// Whether this cluster has led the topic since its last take-over. Otherwise it deleted the
+    /// topic while another cluster may have owned the store.
+    pub(super) fn has_owned(self, topic: Uuid) -> bool {
+        let (prefix, generation) = (format!("{LOG}{topic}."), self.claim().generation);
+        let mut entries = self
+            .keys(&prefix)
+            .filter_map(|it| Entry::parse(&self.numbers(it)?));
+        generation == 0 || entries.any(|it| it.generation == generation)
     }
 
     /// Completes a partition's settings. Remote records are deleted after tiered storage was

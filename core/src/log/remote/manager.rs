@@ -129,6 +129,8 @@ pub struct RemoteLogManager {
     /// The entry that this leader has last sent to the ledger.
     entry: Entry,
     has_ledger: bool,
+    /// Whether the claim is provisional, so that tiering stops where it would delete.
+    is_provisional: bool,
     /// The log end offset, if it was below the remote one when the session started.
     lagging_end: Option<i64>,
     /// Objects are read once, however often the start of a session is repeated.
@@ -151,6 +153,7 @@ impl RemoteLogManager {
             sweep: Sweep::new(sweep_interval_min),
             entry: Entry::default(),
             has_ledger: false,
+            is_provisional: false,
             lagging_end: None,
             inspected: BTreeMap::new(),
         }
@@ -205,7 +208,16 @@ impl RemoteLogManager {
             State::Loaded(it) if is_deleting && it.manifest.is_none() && it.entry.version == 0 => {
                 (State::Loaded(it), Some(Action::Wait))
             }
-            State::Loaded(found) => {
+            State::Loaded(mut found) => {
+                self.is_provisional = found.access.claim().is_some_and(|it| it.is_provisional());
+                if self.is_provisional
+                    && found
+                        .manifest
+                        .as_ref()
+                        .is_some_and(|it| would_delete(now, it, local))
+                {
+                    found.access = Access::Refused(Stop::CopiedCluster);
+                }
                 let start = Start::new(*found, local, self.leader_epoch, self.random.next_u64());
                 (State::Starting(Box::new(start)), None)
             }
@@ -226,7 +238,8 @@ impl RemoteLogManager {
             }
             State::Owner(it)
                 if it.period != local.period.unwrap_or(0)
-                    || is_deleting && !it.segments.is_empty() =>
+                    || is_deleting && !it.segments.is_empty()
+                    || self.is_provisional && would_delete(now, &it, local) =>
             {
                 self.sweep.restart();
                 return None;
@@ -262,7 +275,7 @@ impl RemoteLogManager {
         if self.is_uploading {
             return Action::Wait;
         }
-        if self.sweep.starts(now.monotonic) {
+        if !self.is_provisional && self.sweep.starts(now.monotonic) {
             return Action::List;
         }
         match self.plan_uploads(manifest, local) {
@@ -411,6 +424,14 @@ impl RemoteLogManager {
         self.uploading = uploads.iter().map(|it| it.epochs.clone()).collect();
         uploads
     }
+}
+
+/// Whether the topic's settings or a request give up records of `manifest`.
+fn would_delete(now: Now, manifest: &Manifest, local: &LocalLog<'_>) -> bool {
+    !manifest.segments.is_empty()
+        && (local.mode == RemoteMode::Deleting
+            || local.period > Some(0)
+            || retained_from(now, manifest, local) > manifest.log_start)
 }
 
 /// The log start offset after retention and `DeleteRecords`.

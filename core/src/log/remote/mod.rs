@@ -23,6 +23,8 @@ pub mod changes;
 pub mod claim;
 mod config;
 mod copy;
+#[doc(hidden)]
+pub mod deleted;
 mod entry;
 mod format;
 mod inspect;

@@ -4,18 +4,20 @@
 //! | --- | --- | --- |
 //! | the cluster does not own the store | stop | |
 //! | the manifest has a session that the ledger lacks, or a later leader epoch | stop | raise the leader epoch, and continue |
-//! | tiered storage was disabled since | give up all remote records | the same |
+//! | tiered storage was disabled since | give up all remote records | the same; those of another copy only with `--accept-loss` |
 //! | the manifest is missing or outdated | adopt the objects that it lacks | the same |
 //! | uploaded records are in no object | stop | with `--accept-loss`, continue with a gap |
 //! | the leader's log is a prefix of the remote one | continue after the remote records | the same |
-//! | the leader has other records than the store | stop, except after an unclean election | with `--accept-loss`, truncate the remote log |
+//! | the leader has other records than the store | stop, except after an unclean election | with `--accept-loss`, truncate the remote log; with `--keep-store`, continue after it |
 
 use alloc::{string::String, sync::Arc, vec::Vec};
 use core::ops::Range;
 
 use super::{
-    Entry, Inspected, LocalLog, Manifest, RemoteMode, SegmentId, Stop, claim::Access,
-    entry::EVERYTHING, names,
+    Entry, Inspected, LocalLog, Manifest, RemoteMode, SegmentId, Stop,
+    claim::{Access, Terms},
+    entry::EVERYTHING,
+    names,
 };
 use crate::marks;
 
@@ -65,6 +67,8 @@ pub(super) struct Start {
     leader_epoch: i32,
     is_foreign: bool,
     is_disabled: bool,
+    /// Whether the stored manifest has segments.
+    has_records: bool,
     /// Whether the entry describes this manifest. Release cb0bf6a7 recorded none.
     is_recorded: bool,
     /// Neither the ledger nor the store knows a log that has already left the disk.
@@ -111,6 +115,7 @@ impl Start {
             true => (EVERYTHING, log.log_start()),
             false => (entry.valid_end(manifest.sessions.1), entry.log_start),
         };
+        let has_records = !manifest.segments.is_empty();
         manifest.truncate(valid_end);
         let stored_start = manifest.log_start;
         manifest.advance_log_start(log_start);
@@ -128,6 +133,7 @@ impl Start {
             leader_epoch,
             is_foreign,
             is_disabled,
+            has_records,
             is_recorded,
             is_unknown: is_absent && !is_recorded,
             own_start: match is_absent || manifest.log_start > stored_start {
@@ -147,15 +153,19 @@ impl Start {
         matches!(self.access, Access::Owned(claim) if claim.generation > self.entry.generation)
     }
 
-    fn accepts_loss(&self) -> bool {
-        self.is_take_over() && self.access.claim().is_some_and(|it| it.accepts_loss)
+    fn takes_over_on(&self, terms: Terms) -> bool {
+        self.is_take_over() && self.access.claim().is_some_and(|it| it.terms == terms)
     }
 
     fn refusal(&self) -> Option<Stop> {
         let is_ahead = self.is_foreign || self.manifest.leader_epoch > self.leader_epoch;
         match self.access {
             Access::Refused(stop) => Some(stop),
-            _ => (is_ahead && !self.is_take_over()).then_some(Stop::OtherCopy),
+            _ if !self.is_take_over() => is_ahead.then_some(Stop::OtherCopy),
+            _ if self.takes_over_on(Terms::AcceptLoss) => None,
+            _ => {
+                (self.is_foreign && self.is_disabled && self.has_records).then_some(Stop::Disabled)
+            }
         }
     }
 
@@ -215,7 +225,7 @@ impl Start {
         let Range { start, end } = self.expected;
         let mut gaps = self.gaps.iter();
         let gap = gaps.find(|it| it.start.max(start) < it.end.min(end))?;
-        (!self.accepts_loss()).then_some(Stop::Missing(gap.start, gap.end))
+        (!self.takes_over_on(Terms::AcceptLoss)).then_some(Stop::Missing(gap.start, gap.end))
     }
 
     fn stop(mut self, stop: Stop, end: i64) -> Verdict {
@@ -250,11 +260,12 @@ impl Start {
             shared_end =
                 shared_end.min(own.map_or(i64::MAX, |it| it.start_offset.max(self.own_start)));
         }
-        let accepts_loss = self.accepts_loss();
+        let accepts_loss = self.takes_over_on(Terms::AcceptLoss);
+        let keeps_store = self.takes_over_on(Terms::KeepStore);
         let (manifest, entry) = (&mut self.manifest, &mut self.entry);
         entry.sessions.1 = entry.sessions.1.max(manifest.sessions.1).saturating_add(1);
-        let is_prefix = shared_end == log.log_end()
-            && shared_end < manifest.end()
+        let is_prefix = (shared_end == log.log_end() || keeps_store)
+            && log.log_end() < manifest.end()
             && self.gaps.iter().all(|it| it.end <= log.log_start());
         if let Some(last) = manifest.segments.last_mut().filter(|_| is_prefix) {
             // The markers of its open transactions are lost.

@@ -34,7 +34,8 @@ pub enum Stop {
     /// The store has other records than the leader from this offset on.
     #[error(
         "from offset {0} on, the store's records may differ from this leader's: elect a replica \
-         that has them, or run `ottla tiered take-over --accept-loss` to give up all from there on"
+         that has them, or run `ottla tiered take-over` with --keep-store to give up this leader's \
+         records from there on, or with --accept-loss to give up the store's"
     )]
     Diverged(i64),
     /// The store lacks uploaded records, from the first offset up to the second.
@@ -47,4 +48,11 @@ pub enum Stop {
     /// The manifest cannot be decoded.
     #[error("the partition's manifest is unreadable: restore it, or delete it to have it rebuilt")]
     DamagedManifest,
+    /// This cluster has disabled tiered storage for the topic, and another copy has used it since.
+    #[error(
+        "another copy of this cluster has uploaded records, but this one has disabled the topic's \
+         tiered storage: set remote.storage.enable=true, or run \
+         `ottla tiered take-over --accept-loss` to delete them"
+    )]
+    Disabled,
 }

@@ -10,10 +10,7 @@ mod removal;
 mod throttle;
 mod view;
 
-use std::{
-    collections::BTreeSet,
-    io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _},
-};
+use std::collections::BTreeSet;
 
 use clap::Args;
 use ottla_io::real::RealIo;
@@ -25,7 +22,7 @@ use self::{
 };
 use super::{
     connection::Session,
-    tool::{self, Failure, counted},
+    tool::{self, Failure, confirm, counted},
     units,
 };
 
@@ -158,23 +155,5 @@ impl Options {
         confirm(false)?;
         // The question may have been open for hours.
         run.view().await.map(Some)
-    }
-}
-
-fn confirm(yes: bool) -> Result<(), Failure> {
-    if yes {
-        return Ok(());
-    }
-    let declined = || Failure::new("nothing was changed");
-    if !io::stdin().is_terminal() {
-        return Err(declined().hint("pass --yes to proceed without a terminal"));
-    }
-    write!(io::stderr(), "Proceed? [y/N] ")?;
-    let mut reply = String::new();
-    // A terminal's line has at most 4,096 bytes.
-    io::stdin().lock().take(4096).read_line(&mut reply)?;
-    match reply.trim().to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(declined()),
     }
 }

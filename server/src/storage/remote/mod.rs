@@ -74,7 +74,7 @@ pub(crate) struct Remote<I: Io> {
     io: I,
     pub(crate) store: Store<I>,
     chunk_bytes: usize,
-    delete_delay: Duration,
+    pub(crate) delete_delay: Duration,
     settings: Mutex<RemoteSettings>,
     cache: Mutex<RemoteCache>,
     /// Changes when a load of the cache ends.

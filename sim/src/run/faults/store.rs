@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use ottla_core::log::remote::names;
+use ottla_client::admin::{ConfigAlteration, ConfigResource, ResourceType};
+use ottla_core::log::remote::{ledger, names};
+use ottla_io::Clock as _;
 
 use super::Harness;
 use crate::{
@@ -10,6 +12,7 @@ use crate::{
     random::SimRandom,
     scenario::{Fault, FaultKind},
     store::StoreFault,
+    workload::consumer,
 };
 
 const LATENCY: Duration = Duration::from_secs(1);
@@ -59,8 +62,35 @@ impl Harness {
                 clock.sleep(fault.lasts.0).await;
                 self.record_fault(fault, &name);
                 bucket.restore(&name, random.chance(2, 3).then_some(contents));
+                // A take-over of the wrong store would need a second one.
+                let has_one_store = self
+                    .scenario()
+                    .faults
+                    .iter()
+                    .all(|it| it.fault != FaultKind::WrongStore);
+                if has_one_store && random.chance(1, 2) {
+                    self.take_over_store(fault).await;
+                }
             }
             _ => self.clone_cluster(fault, &mut random).await,
+        }
+    }
+
+    /// Does what `ottla tiered take-over` does. The request may fail under the other faults.
+    async fn take_over_store(&self, fault: &Fault) {
+        let io = self.checker_node().start();
+        let all_brokers = ConfigResource {
+            kind: ResourceType::Broker,
+            name: "".into(),
+        };
+        let request = [ConfigAlteration::set(ledger::TAKE_OVER, "true")];
+        if let Some(admin) = consumer::admin(io.clone(), &self.bootstrap()) {
+            self.record_fault(fault, "is followed by a take-over");
+            io.timeout(
+                fault.lasts.0,
+                admin.alter_configs(&all_brokers, &request, false),
+            )
+            .await;
         }
     }
 

@@ -2,14 +2,15 @@
 
 use alloc::boxed::Box;
 
-use ottla_wire::metadata::MetadataRecord;
+use ottla_wire::metadata::{MetadataRecord, RemoveTopicRecord};
 
 use super::*;
 use crate::{
     log::remote::{
         Found, Stop,
         changes::{self, Change},
-        claim::{self, Access, Intent, Owner, Step},
+        claim::{self, Access, Intent, Owner, Step, Terms},
+        deleted::DeletedTopics,
         ledger::Ledger,
         topics::tests::image_with_tiered_topic,
     },
@@ -60,8 +61,8 @@ impl Cluster {
         Ledger::of(&self.image).outcome(&change) == Some(true)
     }
 
-    fn take_over(&mut self, accepts_loss: bool) {
-        self.apply(&Ledger::of(&self.image).request_take_over(accepts_loss));
+    fn take_over(&mut self, terms: Terms) {
+        self.apply(&Ledger::of(&self.image).request_take_over(terms));
     }
 
     fn claim_step(&mut self, owner: &mut Option<Owner>, intent: Intent) -> Option<Access> {
@@ -187,7 +188,7 @@ proptest! {
         let (mut clusters, mut owners) = ([first, copy, Cluster::new(3)], [bucket.owner, None]);
         for (cluster, store, choice) in steps {
             match choice {
-                0 => clusters[cluster].take_over(false),
+                0 => clusters[cluster].take_over(Terms::Plain),
                 1 | 2 => drop(clusters[cluster].claim_step(&mut owners[store], Intent::Renew)),
                 _ => drop(clusters[cluster].claim_step(&mut owners[store], Intent::Write)),
             }
@@ -281,11 +282,20 @@ fn restored_cluster_adopts_later_records_or_keeps_them_for_a_week_after_a_take_o
         restored.lead(&own, &mut bucket, 10),
         Action::Stop(Stop::OtherCopy, Some(_))
     ));
-    restored.take_over(false);
+    restored.take_over(Terms::Plain);
     assert_eq!(
         restored.clone().lead(&own, &mut bucket.clone(), 0),
         Action::Advance(7, end)
     );
+
+    let mut disabled = Cluster {
+        period: Some(1),
+        ..restored.clone()
+    };
+    assert!(matches!(
+        disabled.lead(&own, &mut bucket.clone(), 0),
+        Action::Stop(Stop::Disabled, _)
+    ));
 
     // The same offsets and epoch, but other records.
     own.now.0 += 1;
@@ -295,7 +305,11 @@ fn restored_cluster_adopts_later_records_or_keeps_them_for_a_week_after_a_take_o
         Action::Stop(Stop::Diverged(7), Some(_))
     ));
     assert_eq!(bucket.store.manifest().end(), end);
-    restored.take_over(true);
+    let (mut keeping, mut kept) = (restored.clone(), bucket.clone());
+    keeping.take_over(Terms::KeepStore);
+    assert_eq!(keeping.lead(&own, &mut kept, 0), Action::Advance(16, end));
+    assert_eq!(kept.store.read_all(), sealed_batches(&later));
+    restored.take_over(Terms::AcceptLoss);
     assert_eq!(restored.lead(&own, &mut bucket, 6), Action::Wait);
     assert_eq!(bucket.store.read_all(), sealed_batches(&own));
     assert!(is_kept(&bucket));
@@ -318,12 +332,12 @@ fn lost_object_stops_the_rebuilding_of_a_manifest_until_the_loss_is_accepted() {
         .objects
         .insert(lost.name(), object.slice(..lost.size() as usize));
     bucket.store.manifest = None;
-    cluster.take_over(false);
+    cluster.take_over(Terms::Plain);
     let missing = Stop::Missing(lost.offsets().start, lost.offsets().end);
     assert!(
         matches!(cluster.lead(&fixture, &mut bucket, 0), Action::Stop(stop, Some(_)) if stop == missing)
     );
-    cluster.take_over(true);
+    cluster.take_over(Terms::AcceptLoss);
     offload(&mut cluster, &mut fixture, &mut bucket);
     assert!(bucket.store.manifest().gaps(0).eq([lost.offsets()]));
     assert!(bucket.store.objects.insert(lost.name(), object).is_some());
@@ -382,4 +396,58 @@ fn deposed_leader_stops_at_a_later_manifest() {
         cluster.lead(&fixture, &mut bucket, 0),
         Action::Stop(Stop::OtherCopy, _)
     ));
+}
+
+#[test]
+fn copy_of_a_cluster_without_a_ledger_uploads_but_deletes_nothing_before_a_take_over() {
+    let (mut cluster, mut fixture) = (Cluster::new(1), log_of(20));
+    let mut bucket = Bucket {
+        owner: None,
+        store: uploaded(&fixture),
+    };
+    let Step::Record(first) = claim::decide(Ledger::of(&cluster.image), None, Intent::Write, 7)
+    else {
+        panic!("an ownerless store is claimed");
+    };
+    assert!(first.is_first() && cluster.submit(Change::Claim(first.provisional())));
+    append(&mut fixture, 0, 9);
+    offload(&mut cluster, &mut fixture, &mut bucket);
+    let mut disabled = Cluster {
+        period: Some(1),
+        ..cluster.clone()
+    };
+    let is_stopped = |action| matches!(action, Action::Stop(Stop::CopiedCluster, _));
+    assert!(is_stopped(disabled.lead(&fixture, &mut bucket, 10)));
+    let mut config = fixture.log.config().clone();
+    config.retention_bytes = Some(0);
+    fixture.log.set_config(config);
+    assert!(is_stopped(cluster.lead(&fixture, &mut bucket, 10)));
+    assert_eq!(bucket.store.read_all(), sealed_batches(&fixture));
+
+    let day = Duration::from_hours(24);
+    let first_day = |cluster: &Cluster| {
+        let (mut cluster, mut topics) = (cluster.clone(), DeletedTopics::default());
+        cluster.apply(
+            &RemoveTopicRecord {
+                topic_id: KEY.0,
+                ..Default::default()
+            }
+            .into(),
+        );
+        (0..10).find(|it| {
+            topics.due(
+                Instant(0).after(day * *it),
+                Ledger::of(&cluster.image),
+                day * 7,
+            ) == [KEY.0]
+        })
+    };
+    assert_eq!(first_day(&cluster), None);
+    cluster.take_over(Terms::Plain);
+    assert_eq!(first_day(&cluster), None);
+    cluster.access(&mut bucket.owner);
+    assert_eq!(first_day(&cluster), Some(7));
+    assert_eq!(cluster.lead(&fixture, &mut bucket, 0), Action::Wait);
+    assert_eq!(first_day(&cluster), Some(0));
+    assert!(bucket.store.objects.is_empty());
 }
