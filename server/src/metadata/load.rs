@@ -275,6 +275,16 @@ async fn replay_snapshot<I: Io>(
         path: path.clone(),
         source,
     })?;
+    replay_snapshot_bytes(path, (id, bytes), controller, loaded)
+}
+
+/// Replays a whole snapshot. `path` names it in errors.
+pub(super) fn replay_snapshot_bytes(
+    path: PathBuf,
+    (id, bytes): (SnapshotId, Bytes),
+    controller: &mut Controller,
+    loaded: &mut Loaded,
+) -> Result<(), LoadError> {
     let footer =
         replay_batches(controller, loaded, bytes, Some(id), 0).map_err(|s| s.at(path.clone()))?;
     if !footer {

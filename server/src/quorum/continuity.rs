@@ -25,7 +25,7 @@ use ottla_wire::{
 
 use super::{
     DecodeBatchError, LogRecord, METADATA_TOPIC, Quorum, SnapshotId, decode_batches,
-    fetcher::{Failure, Fetcher, outcome_of},
+    fetcher::{Failure, LeaderConnection, outcome_of},
     records::Decoded,
     unpersisted::{NO_REPLICA, complete_batches},
 };
@@ -178,14 +178,14 @@ impl<I: Io> Quorum<I> {
     }
 }
 
-impl<I: Io> Fetcher<I> {
+impl<I: Io> LeaderConnection<I> {
     /// Compares the log of `fetch`'s leader, at `peer`, with the local one.
     pub(super) async fn verify(
         &mut self,
         peer: &Peer<I>,
         fetch: ReplicaFetch,
     ) -> Result<Verdict, Failure> {
-        let quorum = self.connection.quorum.clone();
+        let quorum = self.quorum.clone();
         let last = quorum.compare(peer, fetch.epoch, fetch.offset).await?;
         let committed = match last {
             Comparison::Same => last,
@@ -202,8 +202,8 @@ impl<I: Io> Fetcher<I> {
     }
 
     /// Reads the leader's snapshot and log, without storing them, until they prove a common origin.
-    async fn is_related(&mut self, fetch: ReplicaFetch) -> Result<bool, Failure> {
-        let quorum = self.connection.quorum.clone();
+    pub(super) async fn is_related(&mut self, fetch: ReplicaFetch) -> Result<bool, Failure> {
+        let quorum = self.quorum.clone();
         let (mut end, mut replica) = (LogEnd::default(), quorum.settings().me);
         // Replay reports a damaged log.
         let lineage = quorum
@@ -213,7 +213,7 @@ impl<I: Io> Fetcher<I> {
         let (mut shares, mut contradicts) = (!lineage.needs_proof(), false);
         while !shares && !contradicts {
             let next = fetch_after(end, fetch.leader, fetch.epoch);
-            let outcome = outcome_of(self.connection.fetch(replica, next, Duration::ZERO).await);
+            let outcome = outcome_of(self.fetch(replica, next, Duration::ZERO).await);
             // Later offsets must not count as replicated.
             replica = NO_REPLICA;
             match outcome? {

@@ -23,7 +23,7 @@ use ottla_wire::{
 
 use super::{
     METADATA_TOPIC, Quorum, SnapshotError, SnapshotId,
-    fetcher::{Failure, Fetcher, unless_replaced},
+    fetcher::{Failure, LeaderConnection},
     snapshot::{SnapshotPart, check_snapshot, read_part, write_encoded},
 };
 use crate::buggify;
@@ -33,6 +33,8 @@ const PART_BYTES_MAX: i32 = SNAPSHOT_PART_BYTES_MAX as i32;
 /// The downloaded prefix of a snapshot.
 pub(super) struct PartialSnapshot {
     id: SnapshotId,
+    /// Each node has its own encoding of a snapshot.
+    leader: i32,
     chunks: Vec<Bytes>,
     /// The number of bytes downloaded.
     position: i64,
@@ -50,7 +52,7 @@ enum InstallError {
     Write(#[from] SnapshotError),
 }
 
-impl<I: Io> Fetcher<I> {
+impl<I: Io> LeaderConnection<I> {
     /// Downloads the snapshot that ends at `end`. It is kept for the next call, because a snapshot
     /// is compared with the local log before it is installed.
     pub(super) async fn download_snapshot(
@@ -58,7 +60,8 @@ impl<I: Io> Fetcher<I> {
         fetch: ReplicaFetch,
         end: LogEnd,
     ) -> Result<Bytes, Failure> {
-        let partial = self.download_parts(fetch, snapshot_id(end)).await;
+        let downloaded = self.download_parts(fetch, snapshot_id(end)).await;
+        let partial = downloaded.and_then(|()| self.partial_snapshot.take());
         let mut partial = partial.ok_or(Failure::Rejected(None))?;
         let mut whole = BytesMut::with_capacity(partial.chunks.iter().map(Bytes::len).sum());
         whole.extend(partial.chunks);
@@ -73,59 +76,50 @@ impl<I: Io> Fetcher<I> {
     }
 
     /// Stores a downloaded snapshot. The result restarts the log at the snapshot's end offset.
-    pub(super) async fn store_snapshot(
-        &mut self,
-        end: LogEnd,
-        whole: Bytes,
-    ) -> Result<LeaderLog, Failure> {
-        self.partial_snapshot = None;
-        let quorum = &self.connection.quorum;
-        if let Err(error) = quorum.install_snapshot(snapshot_id(end), whole).await {
+    pub(super) async fn store_snapshot(&mut self, end: LogEnd, whole: Bytes) -> Option<LeaderLog> {
+        if let Err(error) = self.quorum.install_snapshot(snapshot_id(end), whole).await {
             tracing::error!(%error, "failed to store the downloaded metadata snapshot");
-            return Err(Failure::Rejected(None));
+            return None;
         }
-        Ok(LeaderLog {
+        Some(LeaderLog {
             log_start: end.offset,
             high_watermark: end.offset,
             found: Found::Snapshot,
         })
     }
 
-    /// `None` means that the fetch must be retried.
-    async fn download_parts(
-        &mut self,
-        fetch: ReplicaFetch,
-        id: SnapshotId,
-    ) -> Option<PartialSnapshot> {
-        let quorum = self.connection.quorum.clone();
-        let peer = self.connection.peer(fetch.leader).ok()?;
+    /// `None` means that the fetch must be retried. The prefix also survives a cancelled call.
+    async fn download_parts(&mut self, fetch: ReplicaFetch, id: SnapshotId) -> Option<()> {
+        let quorum = self.quorum.clone();
+        let peer = self.peer(fetch.leader).ok()?;
         let now = || quorum.shared.io.now().monotonic;
-        let resumed = self.partial_snapshot.take().filter(|it| it.id == id);
-        let mut partial = resumed.unwrap_or(PartialSnapshot {
-            id,
-            chunks: Vec::new(),
-            position: 0,
-            is_complete: false,
-        });
+        let resumed = self
+            .partial_snapshot
+            .take()
+            .filter(|it| (it.id, it.leader) == (id, fetch.leader));
+        let partial = self
+            .partial_snapshot
+            .insert(resumed.unwrap_or(PartialSnapshot {
+                id,
+                leader: fetch.leader,
+                chunks: Vec::new(),
+                position: 0,
+                is_complete: false,
+            }));
         while !partial.is_complete {
-            let (fetch_size, position) = (&self.connection.fetch_size, partial.position);
+            let (fetch_size, position) = (&self.fetch_size, partial.position);
             let size = fetch_size.next(
                 now(),
                 buggify::TINY_SNAPSHOT_CHUNK.choose(PART_BYTES_MAX, 100),
             );
             let request = quorum.snapshot_request(fetch.epoch, id, position, size.bytes);
             let call = peer.call::<FetchSnapshotRequest>(REPLICA_RESPONSE_TIMEOUT, |_| request);
-            let result = unless_replaced(&quorum, fetch, call).await;
-            let result = result.map(|result| result.map(|(_, response)| only_part(response)));
-            if let Some(result) = &result {
-                let parts = result.as_ref().map(|part| part.iter());
-                let got = parts.map(|parts| parts.map(|it| it.unaligned_records.len()).sum());
-                fetch_size.on_response(now(), size, got);
-            }
-            let Some(Ok(part)) = result else {
-                // The request failed or was abandoned, so the downloaded prefix is still valid.
-                self.partial_snapshot = Some(partial);
-                self.connection.disconnect();
+            let result = call.await.map(|(_, response)| only_part(response));
+            let parts = result.as_ref().map(|part| part.iter());
+            let got = parts.map(|parts| parts.map(|it| it.unaligned_records.len()).sum());
+            fetch_size.on_response(now(), size, got);
+            let Ok(part) = result else {
+                self.disconnect();
                 return None;
             };
             let part = part?;
@@ -135,6 +129,7 @@ impl<I: Io> Fetcher<I> {
             {
                 let code = ErrorCode::from(part.error_code);
                 tracing::warn!(%code, position, "FetchSnapshot returned no usable data; retrying");
+                self.partial_snapshot = None;
                 return None;
             }
             quorum.on_leader_response(fetch.epoch, None);
@@ -142,11 +137,11 @@ impl<I: Io> Fetcher<I> {
             partial.chunks.push(part.unaligned_records);
             partial.is_complete = partial.position >= part.size;
         }
-        Some(partial)
+        Some(())
     }
 }
 
-fn snapshot_id(end: LogEnd) -> SnapshotId {
+pub(super) fn snapshot_id(end: LogEnd) -> SnapshotId {
     SnapshotId {
         end_offset: end.offset,
         epoch: end.epoch,

@@ -14,7 +14,7 @@ use ottla_client::{Peer, RequestError};
 use ottla_core::{
     limits::{REPLICA_ERROR_BACKOFF_MIN, REPLICA_RESPONSE_TIMEOUT, REPLICA_RETRY_MIN},
     partition::{EpochEnd, Found, LeaderLog, ReplicaFetch},
-    quorum::{ReplicaKey, continuity::Verdict},
+    quorum::{LogEnd, ReplicaKey, continuity::Verdict},
 };
 use ottla_io::Io;
 use ottla_wire::{
@@ -45,6 +45,8 @@ pub(super) struct LeaderConnection<I: Io> {
     /// The epoch in which the logs were compared, and the number of `peer`'s connection.
     pub(super) compared: Option<(i32, u64)>,
     pub(super) fetch_size: AdaptiveFetchSize,
+    /// The partly downloaded snapshot, kept between attempts.
+    pub(super) partial_snapshot: Option<PartialSnapshot>,
 }
 
 impl<I: Io> LeaderConnection<I> {
@@ -54,6 +56,7 @@ impl<I: Io> LeaderConnection<I> {
             settings,
             peer: None,
             compared: None,
+            partial_snapshot: None,
             fetch_size: AdaptiveFetchSize::default(),
         }
     }
@@ -219,8 +222,6 @@ pub(super) struct Fetcher<I: Io> {
     /// Marked as changed with the pending fetch. False once the storage is closed.
     fetch_changed: watch::Receiver<bool>,
     unstored: watch::Sender<Unstored>,
-    /// The partly downloaded snapshot, kept between attempts.
-    pub(super) partial_snapshot: Option<PartialSnapshot>,
 }
 
 impl<I: Io> Fetcher<I> {
@@ -229,7 +230,6 @@ impl<I: Io> Fetcher<I> {
             fetch_changed: connection.quorum.shared.fetch_changed.subscribe(),
             connection,
             unstored,
-            partial_snapshot: None,
         }
     }
 
@@ -248,9 +248,8 @@ impl<I: Io> Fetcher<I> {
                 backoff = Duration::ZERO;
             }
             if previous.is_some_and(|(id, _)| id != fetch.leader) {
-                // Another node has another link, and its own encoding of each snapshot.
+                // Another node has another link.
                 self.connection.fetch_size = AdaptiveFetchSize::default();
-                self.partial_snapshot = None;
             }
             let backoff_min = match self.fetch(fetch).await {
                 Ok(()) => Duration::ZERO,
@@ -289,15 +288,14 @@ impl<I: Io> Fetcher<I> {
         let leader_log = match outcome? {
             FetchOutcome::Log(leader_log) if self.connection.is_compared(fetch.epoch) => leader_log,
             FetchOutcome::Snapshot(end) => {
-                let whole = self.download_snapshot(fetch, end).await?;
-                if !self.connection.is_compared(fetch.epoch) {
-                    return Err(Failure::NoResponse);
-                }
-                self.store_snapshot(end, whole).await?
+                let Some(leader_log) = self.fetch_snapshot(fetch, end).await? else {
+                    return Ok(());
+                };
+                leader_log
             }
             _ => return Err(Failure::NoResponse),
         };
-        self.partial_snapshot = None;
+        self.connection.partial_snapshot = None;
         if matches!(leader_log.found, Found::Parted(_)) {
             // The log will end with another batch.
             self.connection.compared = None;
@@ -309,6 +307,37 @@ impl<I: Io> Fetcher<I> {
         Ok(())
     }
 
+    /// Downloads and stores a snapshot. `None` if it is no longer needed, or cannot be stored.
+    async fn fetch_snapshot(
+        &mut self,
+        fetch: ReplicaFetch,
+        end: LogEnd,
+    ) -> Result<Option<LeaderLog>, Failure> {
+        let (quorum, connection) = (self.connection.quorum.clone(), &mut self.connection);
+        let download = connection.download_snapshot(fetch, end);
+        let Some(whole) = unless_replaced(&quorum, fetch, download)
+            .await
+            .transpose()?
+        else {
+            connection.disconnect();
+            return Ok(None);
+        };
+        if !connection.is_compared(fetch.epoch) {
+            return Err(Failure::NoResponse);
+        }
+        let stored = connection.store_snapshot(end, whole).await;
+        if stored.is_none() {
+            quorum.on_leader_response(fetch.epoch, None);
+            quorum.on_log_unreadable();
+            let pause = quorum
+                .shared
+                .io
+                .sleep(connection.settings.metadata_max_wait());
+            unless_replaced(&quorum, fetch, pause).await;
+        }
+        Ok(stored)
+    }
+
     /// Compares the logs if the connection is new, and then sends `fetch`.
     async fn request(&mut self, fetch: ReplicaFetch) -> Result<FetchOutcome, Failure> {
         let (quorum, epoch) = (self.connection.quorum.clone(), fetch.epoch);
@@ -318,7 +347,7 @@ impl<I: Io> Fetcher<I> {
         if !self.connection.is_compared(epoch) {
             quorum.shared.verified.send_replace(None);
             self.connection.compared = Some((epoch, peer.connections_opened()));
-            let verdict = self.verify(&peer, fetch).await;
+            let verdict = self.connection.verify(&peer, fetch).await;
             let is_same_connection = self.connection.is_compared(epoch);
             let compared = self.connection.compared.take();
             match verdict? {
@@ -339,7 +368,7 @@ impl<I: Io> Fetcher<I> {
                     }));
                 }
                 Verdict::Foreign => {
-                    self.partial_snapshot = None;
+                    self.connection.partial_snapshot = None;
                     quorum.on_foreign_leader(&peer, epoch, fetch.leader).await;
                     return Err(Failure::Rejected(None));
                 }

@@ -26,8 +26,9 @@ use ottla_wire::{
 use tokio::sync::watch;
 
 use super::{
-    Leader, Quorum,
+    Leader, Quorum, SnapshotId,
     continuity::fetch_after,
+    fetch_snapshot::snapshot_id,
     fetcher::{LeaderConnection, Unstored, unless_replaced},
 };
 use crate::fetch_client::{FetchOutcome, classify};
@@ -51,6 +52,8 @@ pub(crate) struct UnpersistedFetch {
     pub(crate) records: Bytes,
     /// The leader's high watermark.
     pub(crate) high_watermark: i64,
+    /// The leader's snapshot, if it has deleted the records.
+    pub(crate) snapshot: Option<(SnapshotId, Bytes)>,
 }
 
 impl UnpersistedFetch {
@@ -76,6 +79,7 @@ pub(super) struct LastBatches {
     /// Identifies this node's history while the log cannot.
     replayed: Option<BatchHeader>,
     unpersisted: Option<Bytes>,
+    snapshot_end: i64,
 }
 
 impl<I: Io> Quorum<I> {
@@ -90,6 +94,21 @@ impl<I: Io> Quorum<I> {
         }
     }
 
+    /// Records that the image was replaced with a snapshot.
+    pub(crate) fn on_snapshot_replayed(&self, end_offset: i64) {
+        self.state().last_batches = LastBatches {
+            snapshot_end: end_offset,
+            ..LastBatches::default()
+        };
+    }
+
+    /// The end of the last snapshot from a leader. The local log below it was not replayed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn replayed_snapshot_end(&self) -> i64 {
+        self.state().last_batches.snapshot_end
+    }
+
     /// The last batch that was replayed from a leader's response instead of the local log.
     #[doc(hidden)]
     #[must_use]
@@ -102,7 +121,7 @@ impl<I: Io> Quorum<I> {
         self.state().replayed = end;
     }
 
-    /// Asks the leader for the records after the replayed ones, because the log cannot be read.
+    /// Asks the leader for the records after the replayed ones, because the log cannot supply them.
     pub(crate) fn on_log_unreadable(&self) {
         self.shared.log_unreadable.notify_one();
     }
@@ -162,25 +181,37 @@ async fn read_from_leader<I: Io>(connection: &mut LeaderConnection<I>) -> Option
     }
     let fetch = fetch_after(quorum.state().replayed, id, leader.epoch);
     let data = connection.fetch(NO_REPLICA, fetch, Duration::ZERO).await;
-    let FetchOutcome::Log(response) = classify(data.ok()??) else {
-        return None;
+    let fetched = match classify(data.ok()??) {
+        FetchOutcome::Log(response) => {
+            if matches!(response.found, Found::Records(_)) {
+                quorum.on_high_watermark(response.high_watermark);
+            }
+            read_on(connection, fetch, response).await
+        }
+        FetchOutcome::Snapshot(end) => {
+            let whole = connection.download_snapshot(fetch, end).await.ok()?;
+            let snapshot = Some((snapshot_id(end), whole));
+            Some(UnpersistedFetch {
+                snapshot,
+                ..UnpersistedFetch::default()
+            })
+        }
+        _ => return None,
     };
-    let fetched = read_on(connection, fetch, response).await;
+    connection.partial_snapshot = None;
     connection
         .is_compared(leader.epoch)
         .then(|| fetched.unwrap_or_default())
 }
 
-/// Whether `leader` has the last replayed batch, so that its log is not a foreign one. Where there
-/// is no batch to compare, the fetcher's verdict on this leader holds.
+/// Whether `leader` has the last replayed batch, so that its log is not a foreign one.
 async fn continues_replayed<I: Io>(
     connection: &mut LeaderConnection<I>,
     leader: Leader,
 ) -> Option<bool> {
-    let is_verified = *connection.quorum.shared.verified.borrow() == Some(leader);
     let own = connection.quorum.state().last_batches.replayed;
     let Some(own) = own else {
-        return Some(is_verified);
+        return shares_origin(connection, leader).await;
     };
     let (epoch, offset) = (own.partition_leader_epoch, own.base_offset);
     let fetch = fetch_after(LogEnd { epoch, offset }, leader.id?, leader.epoch);
@@ -193,9 +224,19 @@ async fn continues_replayed<I: Io>(
             let theirs = BatchHeader::read(records.first_chunk()?);
             Some(Comparison::of(&own, &theirs) == Comparison::Same)
         }
-        FetchOutcome::Snapshot(_) => Some(is_verified),
+        FetchOutcome::Snapshot(_) => shares_origin(connection, leader).await,
         _ => None,
     }
+}
+
+/// Decides where there is no batch to compare.
+async fn shares_origin<I: Io>(
+    connection: &mut LeaderConnection<I>,
+    leader: Leader,
+) -> Option<bool> {
+    let is_verified = *connection.quorum.shared.verified.borrow() == Some(leader);
+    let fetch = fetch_after(LogEnd::default(), leader.id?, leader.epoch);
+    Some(is_verified || Box::pin(connection.is_related(fetch)).await.ok()?)
 }
 
 async fn read_on<I: Io>(
@@ -233,6 +274,7 @@ async fn read_on<I: Io>(
     (!records.is_empty()).then(|| UnpersistedFetch {
         from,
         records: records.freeze(),
+        snapshot: None,
         high_watermark,
     })
 }

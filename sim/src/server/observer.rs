@@ -205,6 +205,7 @@ impl ObservedNode {
         let mut found = Vec::new();
         // Up to this batch the node has applied the leader's records, and not those on its disk.
         let quorum = broker.metadata.raft.quorum();
+        next = next.max(quorum.map_or(0, |it| it.replayed_snapshot_end()));
         let unpersisted = quorum.and_then(|it| it.last_unpersisted_batch());
         for (header, batch) in batches(unpersisted.as_deref().unwrap_or_default()) {
             if header.base_offset >= next {

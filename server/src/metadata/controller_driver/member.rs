@@ -26,7 +26,7 @@ use crate::{
     buggify,
     metadata::{
         ControllerEvent,
-        load::{LoadError, load_snapshot},
+        load::{LoadError, Loaded, load_snapshot, replay_snapshot_bytes},
     },
     quorum::{Leader, LogRecord, Quorum, UnpersistedFetch, decode_batches, encode_control},
     storage::{AppendError, Isolation, QueryError, ReadError},
@@ -146,10 +146,7 @@ impl<I: Io> Driver<I> {
             }
             Ok(()) = member.unpersisted.changed() => {
                 let fetched = member.unpersisted.borrow_and_update().clone();
-                let UnpersistedFetch { from, high_watermark, .. } = fetched;
-                if from <= member.next && member.next < high_watermark {
-                    self.replay_batches(member, fetched.committed(), false)?;
-                }
+                self.replay_unpersisted(member, fetched).await?;
             }
             committed = committed => match committed {
                 Ok(()) => self.catch_up(member).await?,
@@ -165,6 +162,26 @@ impl<I: Io> Driver<I> {
             () = reopen => self.reopen(),
         }
         Ok(())
+    }
+
+    /// Applies what the leader has sent, and the local log cannot store.
+    async fn replay_unpersisted(
+        &mut self,
+        member: &mut Member<I>,
+        fetched: UnpersistedFetch,
+    ) -> Result<(), DriveError> {
+        match fetched.snapshot {
+            Some(snapshot) if snapshot.0.end_offset > member.next => {
+                let mut controller = Controller::new(self.controller.settings().clone());
+                let mut loaded = Loaded::default();
+                replay_snapshot_bytes(self.dir.clone(), snapshot, &mut controller, &mut loaded)?;
+                Box::pin(self.replace_image(member, controller, loaded)).await
+            }
+            None if (fetched.from..fetched.high_watermark).contains(&member.next) => {
+                self.replay_batches(member, fetched.committed(), false)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Replays one read of committed records.
@@ -278,6 +295,15 @@ impl<I: Io> Driver<I> {
             };
             return Err(gap.into());
         }
+        Box::pin(self.replace_image(member, controller, loaded)).await
+    }
+
+    async fn replace_image(
+        &mut self,
+        member: &mut Member<I>,
+        controller: Controller,
+        loaded: Loaded,
+    ) -> Result<(), DriveError> {
         tracing::info!(
             end = loaded.next_offset,
             "reloaded the metadata from a snapshot"
@@ -288,6 +314,7 @@ impl<I: Io> Driver<I> {
         self.tap.reset();
         self.last_timestamp = self.last_timestamp.max(loaded.timestamp);
         member.on_replayed(loaded.epoch, loaded.next_offset);
+        member.quorum.on_snapshot_replayed(loaded.next_offset);
         self.metadata.cache.on_snapshot_loaded();
         let delta = self.publisher.replace(&self.metadata.cache.image, image);
         self.apply_change(member.next - 1, delta);
