@@ -42,6 +42,12 @@ pub trait Coordinator: Sized {
 
     /// When the driver must next pass [`Input::Timer`].
     fn deadline(&self) -> Option<Instant>;
+
+    /// When a timer next deletes state by its age. That input needs the expiry time.
+    #[doc(hidden)]
+    fn next_expiration(&self) -> Option<Instant> {
+        None
+    }
 }
 
 /// An input of a [`Coordinator`].

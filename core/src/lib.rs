@@ -18,6 +18,8 @@ mod compat;
 pub mod config;
 pub mod controller;
 pub mod coordinator;
+#[doc(hidden)]
+pub mod expiry;
 pub mod fetch;
 pub mod group;
 pub mod journal;

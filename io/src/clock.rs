@@ -4,12 +4,28 @@ use core::future::Future;
 use std::{pin::pin, time::Duration};
 
 use futures_util::future::{Either, select};
-use ottla_core::time::{Instant, Now};
+use ottla_core::{
+    expiry::ExpiryClock,
+    time::{Instant, Now},
+};
 
 /// A node's monotonic clock and wall clock.
 pub trait Clock {
     /// Reads the monotonic clock and the wall clock together.
     fn now(&self) -> Now;
+
+    /// The reference of this process against jumps of the wall clock. `None` trusts that clock.
+    #[doc(hidden)]
+    fn expiry_clock(&self) -> Option<&ExpiryClock> {
+        None
+    }
+
+    /// Like [`Clock::now`], for deleting what has expired.
+    #[doc(hidden)]
+    fn expiry_now(&self) -> Now {
+        let now = self.now();
+        self.expiry_clock().map_or(now, |it| it.limit(now))
+    }
 
     /// Completes once the monotonic clock has reached `deadline`; at once if it has passed.
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + Send + 'static;

@@ -8,7 +8,9 @@ use std::{net::SocketAddr, sync::Arc};
 use futures_util::future::OptionFuture;
 use ottla_core::{
     broker_lifecycle::{Input, Lifecycle, NodeStatus, Output, Settings},
-    controller::{LogReports, Request, Succession, clock_field, log_reports_field},
+    controller::{
+        LogReports, Request, RequestError, Response, Succession, clock_field, log_reports_field,
+    },
     limits::CONTROLLED_SHUTDOWN_TIMEOUT,
     metadata::{Endpoint, SupportedVersions},
     replica::leaderless::Leaderless,
@@ -178,8 +180,23 @@ impl<I: Io> LifecycleTask<I> {
                 }
             };
             buggify::pause!(self.io, LATE_HEARTBEAT);
-            input = Input::Response(self.metadata.controller.submit(request).await);
+            input = Input::Response(self.submit(request).await);
         }
+    }
+
+    /// A heartbeat also exchanges this node's time for the median of all nodes.
+    async fn submit(&mut self, mut request: Request) -> Result<Response, RequestError> {
+        let clock = self.io.expiry_clock();
+        if let (Request::Heartbeat(request), Some(clock)) = (&mut request, clock) {
+            request
+                .unknown_tagged_fields
+                .push(clock.report(self.io.now()));
+        }
+        let mut response = self.metadata.controller.submit(request).await?;
+        if let (Response::Heartbeat(response), Some(clock)) = (&mut response, clock) {
+            clock.on_response(self.io.now(), &mut response.unknown_tagged_fields);
+        }
+        Ok(response)
     }
 
     /// Steps the machine and publishes its state, which must precede the returned request.

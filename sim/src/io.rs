@@ -11,7 +11,10 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use madsim::runtime::NodeHandle;
-use ottla_core::time::{Instant, Now, Timestamp};
+use ottla_core::{
+    expiry::ExpiryClock,
+    time::{Instant, Now, Timestamp},
+};
 use ottla_io::{Clock, Io, Random, Spawn};
 
 use crate::{
@@ -27,6 +30,7 @@ pub struct SimIo {
     recorder: Recorder,
     clock: SimClock,
     wall: WallClock,
+    expiry: Arc<ExpiryClock>,
     random: Arc<Mutex<SimRandom>>,
     disk: SimDisk,
     net: SimNet,
@@ -49,6 +53,7 @@ impl SimIo {
             process,
             recorder,
             clock: SimClock::current(),
+            expiry: Arc::new(ExpiryClock::new(read_clocks(&SimClock::current(), &wall))),
             wall,
             random: Arc::new(Mutex::new(random)),
             disk,
@@ -69,13 +74,21 @@ impl std::fmt::Debug for SimIo {
     }
 }
 
+fn read_clocks(clock: &SimClock, wall: &WallClock) -> Now {
+    let nanos = clock.now();
+    Now {
+        monotonic: Instant(nanos),
+        wall: Timestamp(wall.at(nanos)),
+    }
+}
+
 impl Clock for SimIo {
     fn now(&self) -> Now {
-        let nanos = self.clock.now();
-        Now {
-            monotonic: Instant(nanos),
-            wall: Timestamp(self.wall.at(nanos)),
-        }
+        read_clocks(&self.clock, &self.wall)
+    }
+
+    fn expiry_clock(&self) -> Option<&ExpiryClock> {
+        Some(&self.expiry)
     }
 
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + Send + 'static {

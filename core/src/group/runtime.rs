@@ -76,6 +76,10 @@ impl Coordinator for GroupShard {
         }));
     }
 
+    fn next_expiration(&self) -> Option<Instant> {
+        self.timers.due(&super::timer::TimerKey::OffsetExpiry)
+    }
+
     fn deadline(&self) -> Option<Instant> {
         self.next_timer().map(|(at, _)| at)
     }

@@ -66,6 +66,10 @@ impl Timers {
         }
     }
 
+    pub(super) fn due(&self, key: &TimerKey) -> Option<Instant> {
+        self.set.get(key).map(|it| it.0)
+    }
+
     pub(super) fn next(&self) -> Option<(Instant, TimerReason)> {
         self.due
             .first_key_value()

@@ -51,8 +51,11 @@ impl Partition {
             self.report_durable_end(now, out);
             self.maybe_sync(now, out);
             self.wake(out);
-            if core::mem::take(&mut self.retention_roll_pending) && self.is_online() {
-                self.retain(now, out);
+            // Only a timer comes with the expiry time.
+            if let Some(wall) = self.retention_roll_pending.take()
+                && self.is_online()
+            {
+                self.retain(Now { wall, ..now }, out);
             }
         }
         self.unpark(now, out);
@@ -80,7 +83,7 @@ impl Partition {
         // The driver drops syncs that had not started. The next write requests one again.
         self.sync_in_flight = None;
         self.roll_syncs.clear();
-        self.retention_roll_pending = false;
+        self.retention_roll_pending = None;
         self.last_sync[1] = self.last_sync[0];
         self.last_change[1] = self.last_change[0];
         self.unwritten.clear();

@@ -31,7 +31,7 @@ impl Partition {
         self.track_deletions();
         let last = self.push_effects(out);
         if let (true, Some(last)) = (retained.rolled, last) {
-            self.retention_roll_pending = true;
+            self.retention_roll_pending = Some(now.wall);
             self.unwritten.push_back(Unwritten {
                 last,
                 log_end: self.log.log_end(),

@@ -66,7 +66,7 @@ use crate::{
     log::{Effect, Log, MissingRecords},
     marks,
     replication::{Policy, Replication, TransitionError},
-    time::{Instant, Now},
+    time::{Instant, Now, Timestamp},
 };
 
 /// An event or request for [`Partition::step`].
@@ -314,8 +314,8 @@ pub struct Partition {
     /// The leader epoch checkpoint must be written with the next records. It was deferred because
     /// the disk was full or the epoch had no records.
     epoch_checkpoint_pending: bool,
-    /// Retention rolled the active segment, and deletes it once the roll is written.
-    retention_roll_pending: bool,
+    /// Retention rolled the active segment at this time, and deletes it once the roll is written.
+    retention_roll_pending: Option<Timestamp>,
     oldest_unsynced: Option<Instant>,
     /// acks=1 appends waiting for their write, ordered by end offset.
     awaiting_write: VecDeque<(i64, Ticket, Appended)>,
@@ -380,7 +380,7 @@ impl Partition {
             last_dir_sync: none,
             last_replace: none,
             epoch_checkpoint_pending: false,
-            retention_roll_pending: false,
+            retention_roll_pending: None,
             oldest_unsynced: None,
             awaiting_write: VecDeque::new(),
             awaiting_commit: VecDeque::new(),

@@ -127,6 +127,10 @@ impl Coordinator for TransactionShard {
         }
     }
 
+    fn next_expiration(&self) -> Option<Instant> {
+        self.expiration_check
+    }
+
     fn deadline(&self) -> Option<Instant> {
         let wakeup = self.wakeups.first().map(|(at, _)| *at);
         [wakeup, self.timeout_check, self.expiration_check]

@@ -20,7 +20,10 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use ottla_core::time::{Instant, Now};
+use ottla_core::{
+    expiry::ExpiryClock,
+    time::{Instant, Now},
+};
 use tokio::io::AsyncWriteExt;
 
 pub use self::{
@@ -118,6 +121,14 @@ impl Clock for HostIo {
             now.wall.0 = now.wall.0.saturating_add(offset).max(0);
         }
         now
+    }
+
+    fn expiry_clock(&self) -> Option<&ExpiryClock> {
+        // The clock of a sandbox jumps because its user wants records to expire.
+        self.0
+            .real
+            .expiry_clock()
+            .filter(|_| self.0.clock_offset_ms.is_none())
     }
 
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + Send + 'static {

@@ -27,6 +27,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use ottla_core::{
+    expiry::ExpiryClock,
     limits::BLOCKING_THREADS_MAX,
     time::{Instant, Now, Timestamp},
 };
@@ -53,6 +54,7 @@ struct Node {
     runtime: Handle,
     /// The origin of the monotonic clock.
     started: std::time::Instant,
+    expiry: ExpiryClock,
     disk: RealDisk,
     net: RealNet,
 }
@@ -68,6 +70,7 @@ impl RealIo {
             node: Arc::new(Node {
                 runtime,
                 started,
+                expiry: ExpiryClock::new(read_clocks(started)),
                 disk,
                 net: RealNet,
             }),
@@ -143,17 +146,26 @@ fn raise_open_file_limit() {
     }
 }
 
+#[inline]
+fn read_clocks(started: std::time::Instant) -> Now {
+    let since_start = started.elapsed();
+    // A clock set before 1970 reads as 1970.
+    let since_epoch = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    Now {
+        monotonic: Instant(u64::try_from(since_start.as_nanos()).unwrap_or(u64::MAX)),
+        wall: Timestamp(i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX)),
+    }
+}
+
 impl Clock for RealIo {
     fn now(&self) -> Now {
-        let since_start = self.node.started.elapsed();
-        // A clock set before 1970 reads as 1970.
-        let since_epoch = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default();
-        Now {
-            monotonic: Instant(u64::try_from(since_start.as_nanos()).unwrap_or(u64::MAX)),
-            wall: Timestamp(i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX)),
-        }
+        read_clocks(self.node.started)
+    }
+
+    fn expiry_clock(&self) -> Option<&ExpiryClock> {
+        Some(&self.node.expiry)
     }
 
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + Send + 'static {

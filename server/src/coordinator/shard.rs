@@ -296,7 +296,14 @@ impl<I: Io, H: Host> Shared<I, H> {
             return;
         }
         let mut outputs = std::mem::take(&mut state.outputs);
-        let (now, machine, tap) = (self.io.now(), &mut state.machine, &mut state.tap);
+        let (mut now, machine, tap) = (self.io.now(), &mut state.machine, &mut state.tap);
+        if matches!(input, Input::Timer)
+            && machine
+                .next_expiration()
+                .is_some_and(|at| at <= now.monotonic)
+        {
+            now = self.io.expiry_now();
+        }
         let step = AssertUnwindSafe(|| H::step(tap, machine, now, input, &mut outputs));
         if let Err(panic) = catch_unwind(step) {
             return self.on_panic(state, panic);

@@ -129,7 +129,7 @@ fn start_passes<I: Io>(shared: &Shared<I>) -> Vec<Job<I>> {
     if shared.cleaner.scheduler().settings.threads == 0 {
         return Vec::new();
     }
-    let (now, mut candidates) = (shared.io.now(), BTreeMap::new());
+    let (now, mut candidates) = (shared.io.expiry_now(), BTreeMap::new());
     let partitions = shared.partitions();
     let mut all: BTreeMap<TopicPartition, _> = BTreeMap::new();
     for (name, entry) in partitions.iter() {
@@ -211,8 +211,9 @@ impl<I: Io> Job<I> {
 
     async fn clean(&mut self) -> Result<Cleaned, PassError> {
         let (io, settings) = (self.hosted.io.clone(), self.cleaner.scheduler().settings);
-        let plan =
-            |it: &ottla_core::partition::Partition| it.plan_cleaning(io.now().wall, &settings);
+        let plan = |it: &ottla_core::partition::Partition| {
+            it.plan_cleaning(io.expiry_now().wall, &settings)
+        };
         // An offline log may have the files of an interrupted swap.
         let mut pass = Box::new(
             self.hosted

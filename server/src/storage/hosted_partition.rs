@@ -305,7 +305,11 @@ impl ReplicaState {
     /// Steps the replica. Replies are sent at once, because the machine emits them only after the
     /// I/O that they depend on has completed.
     pub(super) fn step_replica<I: Io>(&mut self, io: &I, input: replica::Input) {
-        self.step_at(io.now(), input);
+        let now = match input {
+            replica::Input::Partition(Input::Timer) => io.expiry_now(),
+            _ => io.now(),
+        };
+        self.step_at(now, input);
     }
 
     fn step_at(&mut self, now: Now, input: replica::Input) {

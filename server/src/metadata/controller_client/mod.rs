@@ -6,17 +6,18 @@ mod probe;
 pub(super) mod registration;
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, PoisonError},
     time::Duration,
 };
 
 use ottla_core::{
     controller::{ProducerIdBlock, Request, RequestError, Response},
+    expiry::ReportedTimes,
     limits::CONTROLLER_REQUESTS_WAITING_MAX,
     log::remote::changes::Change,
 };
 use ottla_io::Io;
-use ottla_wire::ErrorCode;
+use ottla_wire::{ErrorCode, RawTaggedField};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 pub(crate) use self::forward::FORWARD_TIMEOUT;
@@ -57,6 +58,7 @@ pub struct ControllerClient<I: Io> {
     probes: Probes,
     /// The identity of this controller's files, if it has tiered storage.
     disk: OnceLock<Change>,
+    times: std::sync::Mutex<ReportedTimes>,
 }
 
 impl<I: Io> ControllerClient<I> {
@@ -76,6 +78,7 @@ impl<I: Io> ControllerClient<I> {
             }),
             probes: Probes::default(),
             disk: OnceLock::new(),
+            times: std::sync::Mutex::default(),
         };
         (client, receiver)
     }
@@ -155,13 +158,29 @@ impl<I: Io> ControllerClient<I> {
         {
             disk.prepend_to(&mut request.unknown_tagged_fields);
         }
+        let median = self.median_time(&mut request);
         let (sender, response) = oneshot::channel();
         let event = ControllerEvent::Request(request, sender);
         let sent = self.requests.send(event).await;
         sent.map_err(|_| RequestError::not_controller())?;
-        response
+        let mut response = response
             .await
-            .unwrap_or_else(|_| Err(RequestError::not_controller()))
+            .map_err(|_| RequestError::not_controller())??;
+        if let Response::Heartbeat(response) = &mut response {
+            response.unknown_tagged_fields.extend(median);
+        }
+        Ok(response)
+    }
+
+    /// The field for the response, if `request` is a heartbeat with its broker's time.
+    fn median_time(&self, request: &mut Request) -> Option<RawTaggedField> {
+        let (Request::Heartbeat(request), Some(quorum)) = (request, &self.quorum) else {
+            return None;
+        };
+        let own = (self.cache.node_id(), quorum.io().expiry_clock()?);
+        let broker = (request.broker_id, &mut request.unknown_tagged_fields);
+        let mut times = self.times.lock().unwrap_or_else(PoisonError::into_inner);
+        times.on_heartbeat(quorum.io().now(), own, broker)
     }
 
     /// Completes when this node's image has every change that was committed before the call.

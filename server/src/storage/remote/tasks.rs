@@ -269,7 +269,7 @@ impl<I: Io> Job<I> {
             .partition()
             .filter(|_| state.replica.reopen_count() == self.reopen_count);
         let local = partition?.local_log(epoch)?;
-        let action = manager.next_action(self.remote.io.now(), &local);
+        let action = manager.next_action(self.remote.io.expiry_now(), &local);
         Some((action, manager.announced(&local)))
     }
 
