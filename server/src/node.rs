@@ -65,8 +65,7 @@ impl<I: Io> Broker<I> {
             connectors,
             ..settings.metadata.clone()
         };
-        let security = Some((&listeners, &settings));
-        let started = Metadata::start_secured(io.clone(), metadata, storage.clone(), security);
+        let started = start_metadata(&io, metadata, &storage, (&listeners, &settings));
         let metadata = match started.await {
             Ok(metadata) => metadata,
             Err(error) => {
@@ -302,6 +301,22 @@ impl<I: Io> RunningBroker<I> {
             None => self.broker.storage.shutdown().await,
         }
     }
+}
+
+async fn start_metadata<I: Io>(
+    io: &I,
+    metadata: MetadataSettings,
+    storage: &Storage<I>,
+    (listeners, settings): (&Listeners, &BrokerSettings),
+) -> Result<Metadata<I>, crate::metadata::StartError> {
+    let apply = |dynamic: ottla_core::config::Entries| -> futures_util::future::BoxFuture<'_, ()> {
+        Box::pin(async move { listeners.reload(io, settings, &|| dynamic.clone()).await })
+    };
+    let security = crate::metadata::Security {
+        settings: &settings.security,
+        apply: &apply,
+    };
+    Metadata::start_secured(io.clone(), metadata, storage.clone(), Some(security)).await
 }
 
 /// Adds the choice that the operator of a dynamic quorum's controller has with an empty directory.

@@ -7,7 +7,9 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use ottla_core::{
+    config::Entries,
     metadata::{ConfigResource, MetadataImage},
     quorum::{
         ElectionState, LogEnd, ReplicaKey, VoterHistory,
@@ -36,13 +38,15 @@ use crate::{
         QuorumSettings, QuorumState, RaftManager, Voters, find_founded, is_running,
         metadata_partition, stored_topics,
     },
-    security::Listeners,
-    settings::BrokerSettings,
     storage::{Leadership, PartitionHandle, Storage},
 };
 
-/// A node's listeners, and the settings that they were opened with.
-pub(super) type Security<'a> = (&'a Listeners, &'a BrokerSettings);
+/// A node's security settings, and how it applies its dynamic configuration to its listeners.
+#[derive(Clone, Copy)]
+pub(crate) struct Security<'a> {
+    pub(crate) settings: &'a SecuritySettings,
+    pub(crate) apply: &'a (dyn Fn(Entries) -> BoxFuture<'a, ()> + Sync),
+}
 
 /// Loads the latest snapshot and starts the quorum and metadata tasks. The log is replayed later,
 /// once it is known to be committed.
@@ -68,7 +72,7 @@ pub(super) async fn join<I: Io>(
     let mut credentials = credentials_of(security, controller.image(), &loaded);
     let stored_log = (&log, credentials.as_mut());
     let history = history(&settings, cluster, &loaded, stored_log, &dir).await?;
-    apply_stores(&io, security, credentials.as_ref()).await;
+    apply_stores(settings.node_id, security, credentials.as_ref()).await;
     let quorum = quorum_settings(
         &settings,
         cluster,
@@ -130,7 +134,7 @@ pub(super) async fn join<I: Io>(
     if cluster.roles.controller {
         let (is_named, joins) = (cluster.is_named, cluster.joins_quorum);
         let entry = AutoJoinSettings { is_named, joins };
-        let security = security.map(|it| it.1.security.clone());
+        let security = security.map(|it| it.settings.clone());
         let announce = announce(io.clone(), metadata.clone(), quorum, entry, security);
         io.spawn_detached("announce-controller", Box::pin(announce));
     }
@@ -143,23 +147,21 @@ fn credentials_of(
     image: &MetadataImage,
     loaded: &Loaded,
 ) -> Option<LoggedCredentials> {
-    let is_secured = security.is_some_and(|it| it.1.security.is_secured());
+    let is_secured = security.is_some_and(|it| it.settings.is_secured());
     is_secured.then(|| LoggedCredentials {
         image: image.clone(),
         end: loaded.next_offset,
     })
 }
 
-async fn apply_stores<I: Io>(
-    io: &I,
+async fn apply_stores(
+    node_id: i32,
     security: Option<Security<'_>>,
     credentials: Option<&LoggedCredentials>,
 ) {
-    if let Some(((listeners, settings), logged)) = security.zip(credentials) {
-        let dynamic = logged
-            .image
-            .configs(&ConfigResource::broker(settings.node_id));
-        Box::pin(listeners.reload(io, settings, &|| dynamic.clone())).await;
+    if let Some((security, logged)) = security.zip(credentials) {
+        let dynamic = logged.image.configs(&ConfigResource::broker(node_id));
+        (security.apply)(dynamic.clone()).await;
     }
 }
 

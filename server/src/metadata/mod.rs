@@ -67,7 +67,9 @@ pub use self::{
 use self::{
     change_log::ChangeLog, controller_client::ControllerEvent, suspected_brokers::SuspectedBrokers,
 };
-pub(crate) use self::{controller_client::FORWARD_TIMEOUT, start::format_directory};
+pub(crate) use self::{
+    controller_client::FORWARD_TIMEOUT, join::Security, start::format_directory,
+};
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::metadata::*;
 use crate::quorum::RaftManager;

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use ottla_client::admin::{ConfigAlteration, ConfigResource, ResourceType};
 use ottla_core::log::remote::{ledger, names};
-use ottla_io::Clock as _;
 
 use super::Harness;
 use crate::{
@@ -84,13 +83,10 @@ impl Harness {
             name: "".into(),
         };
         let request = [ConfigAlteration::set(ledger::TAKE_OVER, "true")];
-        if let Some(admin) = consumer::admin(io.clone(), &self.bootstrap()) {
+        if let Some(admin) = consumer::admin(io, &self.bootstrap()) {
             self.record_fault(fault, "is followed by a take-over");
-            io.timeout(
-                fault.lasts.0,
-                admin.alter_configs(&all_brokers, &request, false),
-            )
-            .await;
+            let sent = async { drop(admin.alter_configs(&all_brokers, &request, false).await) };
+            self.with_timeout(fault.lasts.0, sent).await;
         }
     }
 
