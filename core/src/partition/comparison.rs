@@ -53,13 +53,11 @@ impl Comparison {
 
 /// Whether two batches claim one offset in one epoch, and differ in what compaction preserves.
 fn conflict(own: &BatchHeader, other: &BatchHeader) -> bool {
+    // An emptied batch may have lost its producer.
+    let have_records = own.records_count > 0 && other.records_count > 0;
     let identity = |it: &BatchHeader| {
-        (
-            it.base_offset,
-            it.last_offset_delta,
-            it.producer_id,
-            it.base_sequence,
-        )
+        let producer = have_records.then_some((it.producer_id, it.base_sequence));
+        (it.base_offset, it.last_offset_delta, producer)
     };
     let is_whole = |it: &BatchHeader| {
         it.records_count > it.last_offset_delta && !it.attributes.has_delete_horizon()
@@ -135,5 +133,24 @@ impl Partition {
             _ => comparison.batch = None,
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ottla_wire::records::BatchBuilder;
+
+    use super::*;
+
+    #[test]
+    fn emptied_batch_without_its_producer_is_no_conflict() {
+        let mut builder = BatchBuilder::new();
+        builder.push(0, None, None).unwrap();
+        let plain = batch::read_header(&builder.build()).unwrap();
+        let (mut own, mut emptied) = (plain, plain);
+        (own.producer_id, own.base_sequence, own.crc) = (7, 0, 1);
+        emptied.records_count = 0;
+        assert!(conflict(&own, &plain));
+        assert!(!conflict(&own, &emptied) && !conflict(&emptied, &own));
     }
 }
