@@ -63,6 +63,9 @@ pub enum Output {
     StartElection(RecoveryElection),
     /// Step this replica with [`Resign`](super::Input::Resign).
     Resign(TopicPartition),
+    /// The controller may have elected this replica in an epoch that the broker does not know yet,
+    /// and may now depose it. The lease does not cover it until the metadata is current.
+    SuspendLease(TopicPartition),
 }
 
 /// What the storage has under a partition's name.
@@ -99,7 +102,7 @@ pub struct HostedReplica {
 /// | state | input | outputs | next state |
 /// | --- | --- | --- | --- |
 /// | Idle | `Dirty`; `Timer`, while a replica has a transient fault | `Inspect` | Inspecting |
-/// | Inspecting | `Inspected`, and an assignment differs from the controller's | `Send` | Sending |
+/// | Inspecting | `Inspected`, and an assignment differs from the controller's | `SuspendLease` for lost replicas; `Send` | Sending |
 /// | Inspecting | the same, but the metadata version has no assignments | `Reregister`, if a replica blocks others | Idle |
 /// | Inspecting | `Inspected`, and no assignment differs | | Idle |
 /// | Sending | `Response` | `StartElection` for usable replicas without a leader; `Resign` for lost ones | Idle |
@@ -176,6 +179,7 @@ struct AssignmentChange {
     /// Other replicas depend on this one, which cannot serve them.
     blocks_others: bool,
     has_leader: bool,
+    may_stay_leader: bool,
 }
 
 impl Assignments {
@@ -272,6 +276,11 @@ impl Assignments {
         self.state = if changes.is_empty() {
             self.idle(now)
         } else {
+            // A leader that stays as the last ISR member must keep its lease.
+            let lost = changes
+                .iter()
+                .filter(|it| it.assignment.directory == Uuid::LOST_DIR && !it.may_stay_leader);
+            out.extend(lost.map(|it| Output::SuspendLease(it.name.clone())));
             out.push(Output::Send(request_directories(&changes)));
             let inspected = replicas.into_keys().collect();
             State::Sending { inspected, changes }
@@ -329,6 +338,7 @@ impl Assignments {
             },
             blocks_others: is_lost && (fault == Some(Fault::Fenced) || is_waited_for),
             has_leader: partition.leader().is_some(),
+            may_stay_leader: is_intact && partition.leader == self.me,
         })
     }
 

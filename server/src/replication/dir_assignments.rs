@@ -17,16 +17,33 @@ use ottla_wire::{
     Uuid,
     messages::{AssignReplicasToDirsRequest, assign_replicas_to_dirs_request::DirectoryData},
 };
+use tokio::sync::watch;
 
-use super::{Shared, is_metadata, recovery_election::request_election};
+use super::{
+    Shared, is_metadata,
+    lease_suspensions::{Suspension, Suspensions, end_when_current},
+    recovery_election::request_election,
+};
 
 /// Reports assignments until the storage is closed.
 pub(super) async fn run<I: Io>(shared: Arc<Shared<I>>) {
     let mut machine = Assignments::new(shared.metadata.cache.node_id());
-    while let Some(mut input) = next_input(&shared, &machine).await {
-        while let Some(directories) = step(&shared, &mut machine, input) {
-            input = send(&shared, directories).await;
+    let reported = watch::Sender::new(Suspensions::new());
+    let report = async {
+        let mut suspended = Suspensions::new();
+        while let Some(mut input) = next_input(&shared, &machine).await {
+            while let Some(directories) = step(&shared, &mut machine, input, &mut suspended) {
+                input = send(&shared, directories).await;
+            }
+            if !suspended.is_empty() {
+                reported.send_modify(|it| it.append(&mut suspended));
+            }
         }
+    };
+    tokio::select! {
+        biased;
+        () = report => {}
+        () = end_when_current(&shared, &reported) => {}
     }
 }
 
@@ -54,6 +71,7 @@ fn step<I: Io>(
     shared: &Arc<Shared<I>>,
     machine: &mut Assignments,
     input: Input,
+    suspended: &mut Suspensions<I>,
 ) -> Option<Vec<DirectoryData>> {
     // The image stays locked, so that a confirmation cannot overwrite one from newer metadata.
     let image = shared.metadata.cache.image();
@@ -73,6 +91,14 @@ fn step<I: Io>(
                 Output::StartElection(election) => {
                     let election = Box::pin(request_election(Arc::clone(shared), election));
                     shared.io.spawn_detached("recovery-election", election);
+                }
+                Output::SuspendLease(name) => {
+                    suspended.extend(
+                        shared
+                            .storage
+                            .get(&name)
+                            .map(|it| (name, Suspension::begin(it))),
+                    );
                 }
                 Output::Resign(name) => {
                     if let Some(replica) = shared.storage.get(&name) {

@@ -9,6 +9,7 @@ mod dir_assignments;
 mod fetch_queue;
 mod fetcher;
 mod isr;
+mod lease_suspensions;
 mod recovery_election;
 
 use std::{

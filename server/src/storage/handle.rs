@@ -576,6 +576,7 @@ impl<I: Io> PartitionHandle<I> {
     /// can move leadership. Otherwise every replica that could be elected must show that it still
     /// follows.
     pub async fn confirm_leadership(&self, is_leased: bool) -> Result<(), QueryError> {
+        let is_leased = is_leased && !self.is_lease_suspended();
         let has_pending_isr_change = self.query(|machine| Ok(machine.has_pending_isr_change()));
         // A partition that is being reopened has no pending ISR change, so its previous state
         // holds.

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak, atomic::AtomicI32},
 };
 
 use ottla_core::partition::{TransactionInput, Verification};
@@ -40,6 +40,8 @@ pub(super) struct HostedPartition<I: Io> {
     pub(super) wakeup: Arc<Notify>,
     /// The counters that it shares with the other partitions of its topic.
     pub(super) traffic: OnceLock<Arc<TopicTraffic>>,
+    /// While this is positive, the broker's lease does not prove that the replica leads.
+    pub(super) lease_suspensions: AtomicI32,
 }
 
 /// The topic id in the directory's `partition.metadata`.
@@ -198,6 +200,7 @@ impl<I: Io> HostedPartition<I> {
             state: Mutex::new(state),
             wakeup: Arc::default(),
             traffic: OnceLock::new(),
+            lease_suspensions: AtomicI32::new(0),
         }
     }
 

@@ -1,5 +1,7 @@
 //! The interface between a partition and the replication tasks.
 
+use std::sync::atomic::Ordering;
+
 use ottla_core::{
     partition::{Input, IsrAnswer, IsrChange, LeaderLog, Partition, ReplicaFetch},
     quorum::LogEnd,
@@ -23,6 +25,17 @@ impl<I: Io> PartitionHandle<I> {
     /// The fetch that awaits the leader's response.
     pub(crate) fn pending_fetch(&self) -> Option<ReplicaFetch> {
         self.hosted.state().partition()?.pending_fetch()
+    }
+
+    /// Begins (1) or ends (-1) a period in which followers must confirm this replica's leadership.
+    pub(crate) fn add_lease_suspensions(&self, count: i32) {
+        self.hosted
+            .lease_suspensions
+            .fetch_add(count, Ordering::SeqCst);
+    }
+
+    pub(super) fn is_lease_suspended(&self) -> bool {
+        self.hosted.lease_suspensions.load(Ordering::SeqCst) > 0
     }
 
     /// Stops leading followers until this replica is elected again.

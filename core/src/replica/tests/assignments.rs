@@ -203,8 +203,10 @@ impl World {
     fn step(&mut self, input: Input) {
         let mut out = Vec::new();
         self.machine.step(self.now, &self.image, input, &mut out);
+        let mut is_suspended = false;
         for output in out {
             match output {
+                Output::SuspendLease(_) => is_suspended = true,
                 Output::Inspect(_) => {
                     let local = LocalReplica {
                         hosted: Some(self.replica),
@@ -217,6 +219,17 @@ impl World {
                 Output::Send(request) => {
                     let is_offline = self.replica.fault == Some(Fault::Offline);
                     assert!(!is_offline || !is_intact(&request), "IntactIsTrue");
+                    let leads = self
+                        .image
+                        .topic_by_id(TOPIC)
+                        .unwrap()
+                        .partition(0)
+                        .unwrap()
+                        .leader
+                        == ME;
+                    let may_be_deposed =
+                        request[0].id == Uuid::LOST_DIR && !(leads && is_intact(&request));
+                    assert_eq!(is_suspended, may_be_deposed, "LostHasNoLease");
                     assert!(self.request.replace(request).is_none(), "two requests");
                 }
                 Output::Resign(_) => {
