@@ -186,6 +186,7 @@ impl<I: Io> LedgerClient<I> {
     ) -> io::Result<Access> {
         let (store, cache) = (&self.remote.store, &self.metadata.cache);
         for _ in 0..CLAIM_STEPS_MAX {
+            let before = Ledger::of(&cache.image()).claim();
             let (bytes, version) = store.get(names::OWNER).await?.unzip();
             let owner = bytes.as_deref().map(Owner::decode);
             let step = claim::decide(
@@ -195,6 +196,9 @@ impl<I: Io> LedgerClient<I> {
                 self.io.random_u64(),
             );
             match step {
+                // Another broker may have written the owner since it was read. A claim that builds
+                // on the earlier one would never match the store again.
+                Step::Record(_) if Ledger::of(&cache.image()).claim() != before => {}
                 Step::Done(
                     access @ Access::Refused(
                         Stop::OtherCopy | Stop::OtherCluster | Stop::WrongStore,
