@@ -102,6 +102,15 @@ async fn take_over(
 ) -> Result<(), Failure> {
     let admin = cluster.session(io).await?.admin()?;
     let rows = deleting_topics(&admin).await?;
+    match terms {
+        ledger::ACCEPT_LOSS => {
+            tool::note("Where the logs differ, the store's records are given up.")
+        }
+        ledger::KEEP_STORE => {
+            tool::note("Where the logs differ, the cluster's records are given up.")
+        }
+        _ => {}
+    }
     if !rows.is_empty() {
         tool::print("The brokers will delete from the store what these settings do not keep.\n")?;
         tool::print_table(

@@ -163,6 +163,12 @@ impl<I: Io> LedgerClient<I> {
             .report(Operation::Commit, names::OWNER, io::Error::other(why))
     }
 
+    /// Whether release cb0bf6a7 has written to the store, perhaps for this cluster's original.
+    async fn is_inherited(&self) -> io::Result<bool> {
+        Ok(self.has_copied_files().await
+            && !self.remote.store.list(names::TOPICS).await?.is_empty())
+    }
+
     /// For a directory from before the ledger: compares the age of a file that only formatting
     /// writes with the timestamp in it.
     async fn has_copied_files(&self) -> bool {
@@ -207,12 +213,12 @@ impl<I: Io> LedgerClient<I> {
                     last = Some(access);
                     self.io.sleep(METADATA_LAG).await;
                 }
+                Step::Done(Access::Unclaimed) if self.is_inherited().await? => {
+                    return Ok(Access::Inherited);
+                }
                 Step::Done(access) => return Ok(access),
                 Step::Record(mut claim) => {
-                    if claim.is_first()
-                        && !store.list(names::TOPICS).await?.is_empty()
-                        && self.has_copied_files().await
-                    {
+                    if claim.is_first() && self.is_inherited().await? {
                         tracing::warn!(
                             "this cluster may be a copy of the one that wrote to its store, so it deletes nothing there: if it is the only one, run `ottla tiered take-over`"
                         );
@@ -244,7 +250,8 @@ impl<I: Io> Cluster for LedgerClient<I> {
             let mut checked = self.checked.lock().await;
             let last = checked.and_then(|it| it.1);
             let is_sufficient = intent == Intent::Read
-                || intent == Intent::Write && last != Some(Access::Unclaimed);
+                || intent == Intent::Write
+                    && !matches!(last, Some(Access::Unclaimed | Access::Inherited));
             if !is_sufficient || checked.is_none_or(|it| it.0 <= called) {
                 let started = self.io.now().monotonic;
                 *checked = Some((started, self.check_owner(intent, last).await.ok()));

@@ -201,6 +201,8 @@ pub enum Access {
     Owned(Claim),
     /// It may claim it.
     Unclaimed,
+    /// It may make a [provisional](Claim::provisional) claim.
+    Inherited,
     /// It changes nothing there.
     Refused(Stop),
 }

@@ -209,13 +209,9 @@ impl RemoteLogManager {
                 (State::Loaded(it), Some(Action::Wait))
             }
             State::Loaded(mut found) => {
-                self.is_provisional = found.access.claim().is_some_and(|it| it.is_provisional());
-                if self.is_provisional
-                    && found
-                        .manifest
-                        .as_ref()
-                        .is_some_and(|it| would_delete(now, it, local))
-                {
+                self.is_provisional = found.access == Access::Inherited
+                    || found.access.claim().is_some_and(|it| it.is_provisional());
+                if self.is_provisional && !may_continue(now, &found, local) {
                     found.access = Access::Refused(Stop::CopiedCluster);
                 }
                 let start = Start::new(*found, local, self.leader_epoch, self.random.next_u64());
@@ -424,6 +420,15 @@ impl RemoteLogManager {
         self.uploading = uploads.iter().map(|it| it.epochs.clone()).collect();
         uploads
     }
+}
+
+/// Whether a copy of a cluster may write a manifest that its original may still use: only in order
+/// to upload, and not if the store has later records.
+fn may_continue(now: Now, found: &Found, local: &LocalLog<'_>) -> bool {
+    let sealed_end = local.log.segments().last().map_or(0, |it| it.base);
+    found.manifest.as_ref().is_none_or(|it| {
+        (found.entry.version > 0 || sealed_end > it.end()) && !would_delete(now, it, local)
+    })
 }
 
 /// Whether the topic's settings or a request give up records of `manifest`.

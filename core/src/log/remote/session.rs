@@ -261,7 +261,17 @@ impl Start {
                 shared_end.min(own.map_or(i64::MAX, |it| it.start_offset.max(self.own_start)));
         }
         let accepts_loss = self.takes_over_on(Terms::AcceptLoss);
-        let keeps_store = self.takes_over_on(Terms::KeepStore);
+        // A leader that skips ahead loses its leadership, so its successors must do the same.
+        let is_skipped = self
+            .manifest
+            .segments
+            .last()
+            .is_some_and(|it| it.snapshot_bytes == 0);
+        let keeps_store = (is_take_over || is_skipped)
+            && self
+                .access
+                .claim()
+                .is_some_and(|it| it.terms == Terms::KeepStore);
         let (manifest, entry) = (&mut self.manifest, &mut self.entry);
         entry.sessions.1 = entry.sessions.1.max(manifest.sessions.1).saturating_add(1);
         let is_prefix = (shared_end == log.log_end() || keeps_store)

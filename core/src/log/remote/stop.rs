@@ -14,7 +14,8 @@ pub enum Stop {
     /// An unrelated cluster with the same id owns the store.
     #[error(
         "the store belongs to another cluster with the same id: choose another prefix in \
-         ottla.remote.storage.url. If that cluster no longer exists, run `ottla tiered take-over`"
+         ottla.remote.storage.url. If that cluster no longer exists, or is only a copy of this one, \
+         run `ottla tiered take-over` instead"
     )]
     OtherCluster,
     /// The controllers run on copied files.

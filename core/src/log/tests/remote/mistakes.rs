@@ -85,11 +85,8 @@ impl Cluster {
             .unwrap()
     }
 
-    /// Runs a new leader for some days. Returns `Wait`, `Stop` or `Advance`.
-    fn lead(&mut self, fixture: &Fixture, bucket: &mut Bucket, days: u64) -> Action {
-        let mut manager =
-            RemoteLogManager::new(self.epoch, self.random.next_u64(), Duration::from_secs(1));
-        let local = LocalLog {
+    fn local_log<'a>(&self, fixture: &'a Fixture) -> LocalLog<'a> {
+        LocalLog {
             log: &fixture.log,
             mode: RemoteMode::Copying,
             period: self.period,
@@ -97,7 +94,14 @@ impl Cluster {
             high_watermark: fixture.log.log_end(),
             stable_end: fixture.log.log_end(),
             delete_before: 0,
-        };
+        }
+    }
+
+    /// Runs a new leader for some days. Returns `Wait`, `Stop` or `Advance`.
+    fn lead(&mut self, fixture: &Fixture, bucket: &mut Bucket, days: u64) -> Action {
+        let mut manager =
+            RemoteLogManager::new(self.epoch, self.random.next_u64(), Duration::from_secs(1));
+        let local = self.local_log(fixture);
         let mut day = 0;
         loop {
             let monotonic = Instant::default().after(Duration::from_hours(24 * day));
@@ -308,6 +312,13 @@ fn restored_cluster_adopts_later_records_or_keeps_them_for_a_week_after_a_take_o
     let (mut keeping, mut kept) = (restored.clone(), bucket.clone());
     keeping.take_over(Terms::KeepStore);
     assert_eq!(keeping.lead(&own, &mut kept, 0), Action::Advance(16, end));
+    let mut successor = log_of(5);
+    append(&mut successor, 1, 3);
+    keeping.elect(keeping.epoch + 1);
+    assert_eq!(
+        keeping.lead(&successor, &mut kept, 0),
+        Action::Advance(8, end)
+    );
     assert_eq!(kept.store.read_all(), sealed_batches(&later));
     restored.take_over(Terms::AcceptLoss);
     assert_eq!(restored.lead(&own, &mut bucket, 6), Action::Wait);
@@ -405,6 +416,15 @@ fn copy_of_a_cluster_without_a_ledger_uploads_but_deletes_nothing_before_a_take_
         owner: None,
         store: uploaded(&fixture),
     };
+    let unclaimed = Found {
+        access: Access::Inherited,
+        manifest: Some(bucket.store.manifest()),
+        entry: Default::default(),
+    };
+    let mut manager = RemoteLogManager::new(0, 1, Duration::from_secs(1));
+    manager.step(Instant(0), Input::Found(Box::new(unclaimed)));
+    let idle = manager.next_action(Now::default(), &cluster.local_log(&fixture));
+    assert!(matches!(idle, Action::Stop(Stop::CopiedCluster, Some(_))));
     let Step::Record(first) = claim::decide(Ledger::of(&cluster.image), None, Intent::Write, 7)
     else {
         panic!("an ownerless store is claimed");
