@@ -1,14 +1,16 @@
 //! The time by which a node deletes records, committed offsets and producer state.
 //!
-//! A wall clock that jumps ahead would make everything look expired. The node therefore keeps a
-//! reference that advances with the monotonic clock.
+//! A wall clock that jumps ahead would make everything look expired. One that jumps back does
+//! that to whatever it stamps. The node therefore keeps a reference that advances with the
+//! monotonic clock.
 //!
-//! | event | the reference | the expiry time |
+//! | event | the reference | result |
 //! | --- | --- | --- |
 //! | the process starts | the wall clock | |
 //! | the controller sends the nodes' median time | that time | |
-//! | the wall clock is at most a minute ahead of the reference | | the wall clock |
-//! | it is further ahead | | the reference |
+//! | the wall clock is within a minute of the reference | | the wall clock applies |
+//! | it is further ahead | | expiry uses the reference |
+//! | it is further behind | | new timestamps use the reference |
 //!
 //! A node reports its time without the jumps since its start, so a time server that misleads all
 //! nodes does not move the median.
@@ -22,7 +24,7 @@ use ottla_wire::RawTaggedField;
 use crate::time::{Duration, Now, Timestamp};
 
 /// Smaller differences are ordinary corrections, or the delay of a heartbeat.
-const LEAD_MS_MAX: i64 = 60_000;
+const SKEW_MS_MAX: u64 = 60_000;
 
 /// A broker that has sent no heartbeat for this long no longer counts.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(60);
@@ -39,8 +41,9 @@ fn origin_of(now: Now) -> i64 {
     now.wall.0.saturating_sub(uptime_ms(now))
 }
 
-fn limited(now: Now, origin: i64) -> Now {
-    let wall = match origin_of(now).saturating_sub(origin) > LEAD_MS_MAX {
+#[inline]
+fn steadied(now: Now, origin: i64) -> Now {
+    let wall = match origin_of(now).abs_diff(origin) > SKEW_MS_MAX {
         true => Timestamp(origin.saturating_add(uptime_ms(now))),
         false => now.wall,
     };
@@ -66,7 +69,7 @@ fn take(now: Now, fields: &mut Vec<RawTaggedField>) -> Option<Now> {
 pub struct ExpiryClock {
     own_origin: i64,
     origin: AtomicI64,
-    is_ahead: AtomicBool,
+    is_wrong: AtomicBool,
 }
 
 impl ExpiryClock {
@@ -76,28 +79,41 @@ impl ExpiryClock {
         Self {
             own_origin: origin_of(start),
             origin: origin_of(start).into(),
-            is_ahead: false.into(),
+            is_wrong: false.into(),
         }
     }
 
     /// Replaces the wall clock in `now` with the expiry time.
     pub fn limit(&self, now: Now) -> Now {
-        let expiry = limited(now, self.origin.load(Relaxed));
-        let seconds = now.wall.0.saturating_sub(expiry.wall.0) / 1000;
-        if !self.is_ahead.swap(seconds > 0, Relaxed) && seconds > 0 {
+        let steady = steadied(now, self.origin.load(Relaxed));
+        let seconds = now.wall.0.saturating_sub(steady.wall.0) / 1000;
+        if !self.is_wrong.swap(seconds != 0, Relaxed) && seconds != 0 {
             tracing::error!(
                 seconds,
-                "the wall clock has jumped ahead, or is ahead of the other nodes'; retention ignores \
-                 the difference. Correct the clock or, if it is right, restart the nodes"
+                "the wall clock has jumped, or differs from the other nodes'; nothing expires early \
+                 because of that. Correct the clock or, only if it is right, restart the nodes"
             );
         }
-        expiry
+        Now {
+            wall: steady.wall.min(now.wall),
+            ..now
+        }
+    }
+
+    /// Replaces the wall clock in `now` with the time for something that will expire.
+    #[inline]
+    #[must_use]
+    pub fn stamp(&self, now: Now) -> Now {
+        Now {
+            wall: steadied(now, self.origin.load(Relaxed)).wall.max(now.wall),
+            ..now
+        }
     }
 
     /// The field for a heartbeat.
     #[must_use]
     pub fn report(&self, now: Now) -> RawTaggedField {
-        field(limited(now, self.own_origin).wall.0)
+        field(steadied(now, self.own_origin).wall.0)
     }
 
     /// Takes the median out of a heartbeat's response. Kafka's controllers send none.
@@ -122,7 +138,7 @@ impl ReportedTimes {
         (broker, fields): (i32, &mut Vec<RawTaggedField>),
     ) -> Option<RawTaggedField> {
         self.0.insert(broker, take(now, fields)?);
-        self.0.insert(controller, limited(now, clock.own_origin));
+        self.0.insert(controller, steadied(now, clock.own_origin));
         self.0
             .retain(|_, it| now.monotonic.since(it.monotonic) <= REPORT_AGE_MAX);
         let mut origins: Vec<_> = self.0.values().copied().map(origin_of).collect();
@@ -152,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn single_node_follows_corrections_and_ignores_a_jump_ahead() {
+    fn single_node_follows_corrections_and_ignores_jumps_that_would_delete() {
         let clock = ExpiryClock::new(at(5, 0));
         for (error, expected) in [
             (60_000, 60_000),
@@ -162,6 +178,9 @@ mod tests {
             (0, 0),
         ] {
             assert_eq!(clock.limit(at(9, error)), at(9, expected));
+        }
+        for (error, expected) in [(-60_000, -60_000), (-60_001, 0), (DAY, DAY)] {
+            assert_eq!(clock.stamp(at(9, error)), at(9, expected));
         }
     }
 

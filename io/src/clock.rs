@@ -27,6 +27,13 @@ pub trait Clock {
         self.expiry_clock().map_or(now, |it| it.limit(now))
     }
 
+    /// Like [`Clock::now`], for stamping what will expire.
+    #[doc(hidden)]
+    fn stamp_now(&self) -> Now {
+        let now = self.now();
+        self.expiry_clock().map_or(now, |it| it.stamp(now))
+    }
+
     /// Completes once the monotonic clock has reached `deadline`; at once if it has passed.
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + Send + 'static;
 

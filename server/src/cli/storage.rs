@@ -351,7 +351,8 @@ async fn recover(io: &RealIo, args: RecoverArgs) -> Result<(), Failure> {
     for path in &dirs {
         let dir = path.display();
         let failed = |error: std::io::Error| match error.kind() {
-            ErrorKind::NotFound => Failure::new(format!("{dir} is not a log directory")),
+            ErrorKind::NotFound => Failure::new(format!("{dir} is not a log directory"))
+                .hint("a partition directory needs --accept-loss"),
             ErrorKind::WouldBlock => {
                 Failure::new(format!("{dir} is in use")).hint("stop the node first")
             }

@@ -296,7 +296,7 @@ impl<I: Io, H: Host> Shared<I, H> {
             return;
         }
         let mut outputs = std::mem::take(&mut state.outputs);
-        let (mut now, machine, tap) = (self.io.now(), &mut state.machine, &mut state.tap);
+        let (mut now, machine, tap) = (self.io.stamp_now(), &mut state.machine, &mut state.tap);
         if matches!(input, Input::Timer)
             && machine
                 .next_expiration()

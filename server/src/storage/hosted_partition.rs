@@ -264,7 +264,7 @@ impl<I: Io> HostedPartition<I> {
         let ticket = Ticket(state.next_ticket);
         state.next_ticket += 1;
         if state.partition().is_some() {
-            let (now, input) = (self.io.now(), input(ticket));
+            let (now, input) = (self.io.stamp_now(), input(ticket));
             let produce = state.meter.on_request(now.monotonic, &input);
             state.waiting.insert(ticket, (sender, produce));
             state.step_at(now, replica::Input::Partition(input));
@@ -310,7 +310,7 @@ impl ReplicaState {
     pub(super) fn step_replica<I: Io>(&mut self, io: &I, input: replica::Input) {
         let now = match input {
             replica::Input::Partition(Input::Timer) => io.expiry_now(),
-            _ => io.now(),
+            _ => io.stamp_now(),
         };
         self.step_at(now, input);
     }

@@ -457,7 +457,7 @@ fn report<I: Io>(
     if let Some(missing) = recovered.log.missing_records() {
         tracing::error!(
             partition = %name, %dir, from = missing.from, to = missing.to,
-            "the log lacks records that it once had: segment files were removed or shortened"
+            "the log lacks records that it once had: segment files were removed or shortened. If no other replica has them, put the files back, or run `ottla storage recover --accept-loss PARTITION-DIR` for a lost tail"
         );
     }
     if let Some(log_end) = recovered.discarded {

@@ -58,11 +58,11 @@ pub(super) fn log_skew(skew: ClockSkew) {
     match skew {
         ClockSkew::Behind { seconds } => tracing::error!(
             seconds,
-            "this node's clock is behind a controller's clock; retention and timestamps depend on it"
+            "this node's clock is behind a controller's clock, or the one that last wrote the metadata; timestamps depend on it"
         ),
         ClockSkew::Ahead { seconds } => tracing::error!(
             seconds,
-            "this node's clock is ahead of the controllers' clocks; retention will delete records too early"
+            "this node's clock is ahead of the controllers' clocks; timestamps depend on it"
         ),
     }
 }
