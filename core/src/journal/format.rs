@@ -2,7 +2,7 @@
 //!
 //! | Part | Fields |
 //! |---|---|
-//! | frame, at a multiple of [`BLOCK`] | `OJNL`, version (u32), body length (u32), CRC-32 of those fields and the body (u32), body, zeros, and a [parity](super::parity) sector that ends a block |
+//! | frame, at a multiple of [`BLOCK`] | `OJNL`, version (u32), body length (u32), CRC-32 of those fields and the body (u32), body, zeros, and a [parity] sector that ends a block |
 //! | entry, repeated in the body | token (u64), segment base offset (i64), file position (u32), length (u32), the appended bytes |
 //!
 //! The first entry has the token 0, and its bytes are the frame's [`Stamp`]. Any other entry
