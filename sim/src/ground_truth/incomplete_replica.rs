@@ -14,7 +14,11 @@ use ottla::{broker::Broker, quorum::METADATA_PARTITION_DIR};
 use ottla_wire::Uuid;
 
 use super::{Cluster, MetadataHolders, Partitions, premature_claim};
-use crate::{disk::SafeSegment, event::batches, io::SimIo};
+use crate::{
+    disk::{DiskDevice, SafeSegment},
+    event::batches,
+    io::SimIo,
+};
 
 pub(super) const NAME: &str = "incomplete_replica";
 pub(super) const PROMISE: &str = "Every member of the ISR and the ELR, and a majority of the quorum's voters, durably holds every committed record.";
@@ -41,6 +45,8 @@ pub(super) struct Commits {
     excused: BTreeSet<((Uuid, i32), i32)>,
     /// The voter whose acknowledged metadata a restore has removed, until it has that again.
     pub(super) restored_voter: Option<i32>,
+    /// The disks of clones, with their node ids. A clone acts as a voter while its original is down.
+    pub(super) clones: Vec<(i32, DiskDevice)>,
     /// By node id and inode.
     scans: BTreeMap<(i32, u64), Scan>,
 }
@@ -180,6 +186,15 @@ impl Commits {
             was_wiped
                 || self.restored_voter == Some(**id)
                 || self.holds(cluster, **id, METADATA_PARTITION_DIR, committed)
+                || self.clones.iter().any(|(of, disk)| {
+                    of == *id
+                        && disk_holds(
+                            &mut BTreeMap::new(),
+                            (*of, disk),
+                            METADATA_PARTITION_DIR,
+                            committed,
+                        )
+                })
         };
         let mut has_majority =
             |voters: &Vec<i32>| voters.iter().filter(&mut counts).count() * 2 > voters.len();
@@ -195,23 +210,29 @@ impl Commits {
     }
 
     fn holds(&mut self, cluster: &Cluster, id: i32, dir: &str, committed: Committed) -> bool {
-        let holds = |segment: SafeSegment<'_>| {
-            // Otherwise all committed records are deleted or in a snapshot.
-            segment.base_offset >= committed.end || {
-                let scan = self.scans.entry((id, segment.inode)).or_default();
-                scan.update(segment.bytes);
-                let scan = scan.with_journal(&segment, committed.end);
-                let epoch = scan.epoch_of(committed.end - 1);
-                scan.end >= committed.end && epoch.zip(committed.epoch).is_none_or(|(a, b)| a == b)
-            }
-        };
         let disk = cluster.server(id).map(|server| server.node.disk());
-        disk.is_some_and(|disk| {
-            // Recovery restarts a log that ends below its checkpointed start offset.
-            disk.any_safe_copy(dir, committed.end, holds)
-                || disk.has_durable_log_start(dir, committed.end)
-        })
+        disk.is_some_and(|disk| disk_holds(&mut self.scans, (id, disk), dir, committed))
     }
+}
+
+fn disk_holds(
+    scans: &mut BTreeMap<(i32, u64), Scan>,
+    (id, disk): (i32, &DiskDevice),
+    dir: &str,
+    committed: Committed,
+) -> bool {
+    let holds = |segment: SafeSegment<'_>| {
+        // Otherwise all committed records are deleted or in a snapshot.
+        segment.base_offset >= committed.end || {
+            let scan = scans.entry((id, segment.inode)).or_default();
+            scan.update(segment.bytes);
+            let scan = scan.with_journal(&segment, committed.end);
+            let epoch = scan.epoch_of(committed.end - 1);
+            scan.end >= committed.end && epoch.zip(committed.epoch).is_none_or(|(a, b)| a == b)
+        }
+    };
+    // Recovery restarts a log that ends below its checkpointed start offset.
+    disk.any_safe_copy(dir, committed.end, holds) || disk.has_durable_log_start(dir, committed.end)
 }
 
 /// The batches of a segment that were parsed so far. A check parses only what was appended since.

@@ -6,7 +6,7 @@ use ottla_core::metadata::MetadataImage;
 use ottla_io::Clock;
 
 use super::GroundTruth;
-use crate::event::NodeId;
+use crate::{disk::DiskDevice, event::NodeId};
 
 pub(super) const DISPLACED_BROKER: (&str, &str) = (
     "displaced_broker",
@@ -58,6 +58,13 @@ impl GroundTruth {
         self.partitions.values().any(|(name, it)| {
             name == dir && it.last_known_elr.iter().chain(&it.isr).any(was_mishandled)
         })
+    }
+
+    /// A copy of `node` starts on `disk`.
+    pub(crate) fn on_cloned(&mut self, node: NodeId, disk: &DiskDevice) {
+        self.commits
+            .clones
+            .extend(self.cluster.id_of(node).map(|id| (id, disk.clone())));
     }
 
     /// Whether a clone at this address has registered.

@@ -22,7 +22,7 @@ use crate::{
 const REDUNDANCY_TIMEOUT: Duration = Duration::from_secs(3);
 const REDUNDANCY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A clone that has registered is ended before it can join an ISR. The checks know one disk a node.
+/// A clone that has registered is ended before it can join an ISR. Its checks know one disk a node.
 const CLONE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Harness {
@@ -111,6 +111,7 @@ impl Harness {
         let (server, clock) = (self.server(&fault.node), self.world().clock());
         let clone = server.copy();
         self.record_fault(fault, "starts");
+        probes::ground_truth(|it| it.on_cloned(server.node().id(), clone.node().disk()));
         clone.start();
         let run = async {
             let registers = async {
