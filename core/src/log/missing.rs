@@ -27,6 +27,8 @@ use super::{
 
 const VERSION: u8 = 1;
 const GAP_BYTES: usize = 17;
+/// The end of the gap that marks a copy which may have missed a tombstone.
+const SUSPECT_END: i64 = i64::MAX;
 
 /// The offsets `from..to`, whose records the log has lost.
 #[doc(hidden)]
@@ -214,6 +216,19 @@ impl Log {
         // The start offset of an empty log has not passed the loss.
         self.gaps
             .push(Gap::new(self.log_end, to, to == self.log_start));
+    }
+
+    /// Makes every later recovery treat the whole log as lost, or undoes that.
+    pub(crate) fn record_suspect(&mut self, is_suspect: bool, out: &mut Vec<Effect>) {
+        self.gaps.retain(|it| it.records.to != SUSPECT_END);
+        let mut recorded = self.gaps.clone();
+        recorded.extend(is_suspect.then(|| Gap::new(self.log_start, SUSPECT_END, false)));
+        Gap::record_all(&recorded, self.owner, out);
+    }
+
+    /// Whether recovery found the entry of [`Log::record_suspect`].
+    pub(crate) fn was_suspect(&self) -> bool {
+        self.gaps.iter().any(|it| it.records.to == SUSPECT_END)
     }
 
     /// Forgets the losses from `offset` on, because the log continues there.

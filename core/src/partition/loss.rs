@@ -115,6 +115,9 @@ impl Partition {
     pub(super) fn maybe_accept_loss(&mut self, out: &mut Vec<Output>) {
         let (consent, is_tail) = (self.config.consent, self.lost_end().is_some());
         let is_accepted = consent.is_unclean_leader || consent.is_only_replica && !is_tail;
+        if is_accepted {
+            self.keep_slow_copy(out);
+        }
         if self.lost.take_if(|_| is_accepted).is_some() && is_tail {
             // The reopen lowers the checkpoint.
             self.reopen(self.log.log_end(), out);

@@ -8,6 +8,8 @@
 //! | has fetched no late hole | it is kept |
 //! | lacks as many offsets as the previous copy | it is kept: the leader has removed nothing since that one read it |
 //! | any other | it is discarded, before the follower can join the ISR |
+//!
+//! The first late hole is recorded on disk, so a copy that a restart interrupts is discarded too.
 
 use alloc::vec::Vec;
 
@@ -69,14 +71,20 @@ impl Partition {
         let retention_ms = self.config.log.compaction.delete_retention_ms;
         let deadline = started.after(Duration::from_millis(retention_ms.unsigned_abs() / 2));
         copy.holes.count = copy.holes.count.saturating_add(count);
+        let was_recorded = copy.has_late_hole;
         copy.has_late_hole |= count > 0 && now.monotonic > deadline;
         if end < leader.high_watermark {
+            if copy.has_late_hole && !was_recorded {
+                self.log.record_suspect(true, &mut self.effects);
+                self.push_effects(out);
+            }
             return false;
         }
         copy.started = None;
         // An unclean election may have made the incomplete copy the partition's log.
         let is_suspect = copy.has_late_hole && self.config.consent.is_out_of_sync;
         if !is_suspect || copy.discarded.replace(copy.holes) == Some(copy.holes) {
+            self.keep_slow_copy(out);
             return false;
         }
         tracing::warn!(
@@ -86,6 +94,16 @@ impl Partition {
         );
         self.copy_again(leader.log_start, out);
         true
+    }
+
+    /// Ends the doubt about a copy, because it is proven complete or has been elected.
+    pub(super) fn keep_slow_copy(&mut self, out: &mut Vec<Output>) {
+        let is_recorded = self.rejoin.copy.has_late_hole || self.log.was_suspect();
+        if is_recorded && self.is_online() {
+            self.rejoin.copy = SlowCopy::default();
+            self.log.record_suspect(false, &mut self.effects);
+            self.push_effects(out);
+        }
     }
 }
 

@@ -131,7 +131,7 @@ fn follower_that_may_have_joined_the_isr_keeps_its_copy_when_its_log_is_reopened
 proptest! {
     #[test]
     fn slow_copy_from_kafka_has_no_value_whose_tombstone_it_missed(
-        (value, tombstone, cleaned_at) in (0..4_i64, 4..7_i64, 0..20),
+        (value, tombstone, cleaned_at, restart_at) in (0..4_i64, 4..7_i64, 0..20, 0..16),
         removed in prop_oneof![Just(0), any::<u16>()],
     ) {
         let mut node = Replicas::node(1, 1, 1);
@@ -139,13 +139,19 @@ proptest! {
         node.config.log.compaction.delete_retention_ms = 0;
         follow(&mut node, 0, &Model::new(), 0, None);
         let mut log = model(8, i64::MAX, removed & !(1 << tombstone));
-        for step in 0..32 {
+        for step in 0..48 {
+            if step == restart_at {
+                node.partition.rejoin = Default::default();
+                node.open(0, None);
+            }
             log.retain(|offset, _| step < cleaned_at || ![value, tombstone].contains(offset));
             let next = log.range(node.partition.log().log_end()..).next();
             respond(&mut node, 8, Found::Records(next.map(encode).unwrap_or_default()));
             let has = |offset| stored(&node).contains_key(&offset);
             prop_assert!(!has(7) || !has(value) || has(tombstone));
         }
+        node.open(0, None);
+        prop_assert!(!node.partition.has_lost_records());
         prop_assert_eq!(node.partition.log().log_end(), 8);
     }
 }
