@@ -9,7 +9,7 @@
 //! repeats bytes that its segment still has at that position for as long as its token file exists,
 //! so replaying an old one is harmless. Version 1 has no stamp, and a CRC-32C of only the body.
 
-use alloc::{string::String, vec::Vec};
+use alloc::{collections::BTreeSet, string::String, vec::Vec};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use ottla_wire::records::crc32c;
@@ -26,6 +26,8 @@ pub const GUARD_DIR: &str = "ottla-journal-needed";
 
 /// Frames start and end at multiples of this, so that a torn write cannot damage an earlier frame.
 pub const BLOCK: usize = 4096;
+
+const COPY_PREFIX: &str = "ottla-token-";
 
 pub(super) const MAGIC: [u8; 4] = *b"OJNL";
 const VERSION: u32 = 2;
@@ -133,6 +135,27 @@ impl Token {
     #[must_use]
     pub fn file_name(self) -> String {
         FileName::ProducerSnapshot(self.0).with_suffix(FileSuffix::Cleaned)
+    }
+
+    /// The name of a second empty file, which stands in for the first if that is removed by hand.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn copy_name(self) -> String {
+        alloc::format!("{COPY_PREFIX}{}", self.0)
+    }
+
+    /// The tokens of a partition directory with these files. Copies count only while the guard
+    /// proves that no other program has changed the log.
+    #[doc(hidden)]
+    pub fn all<'a>(names: impl IntoIterator<Item = &'a str>, counts_copies: bool) -> Vec<Self> {
+        let of_copy = |name: &str| {
+            let number = name.strip_prefix(COPY_PREFIX)?.parse().ok()?;
+            (counts_copies && number >= Self::MIN).then_some(Self(number))
+        };
+        let tokens = names
+            .into_iter()
+            .filter_map(|it| Self::of_file(it).or_else(|| of_copy(it)));
+        tokens.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// The token whose file has this name.

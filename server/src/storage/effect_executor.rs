@@ -365,20 +365,20 @@ async fn sync_all<I: Io>(location: LogLocation<I>, syncs: Vec<(EffectId, Effect)
         }
     }
     let synced = async {
-        // A log's last effect is a directory sync, so a closed log is independent of the journal.
-        if syncs_dir {
-            location.release_journal().await?;
-        }
         for name in names {
             match name {
+                FileName::Log(segment) if syncs_dir => location.sync_segment(segment).await?,
                 FileName::Log(segment) => location.sync_appends(segment).await?,
                 _ => location.sync_file(name).await?,
             }
         }
-        if syncs_dir {
-            location.io.disk().sync_dir(&location.dir).await?;
+        // A log's last effect is a directory sync, so a closed log is independent of the journal.
+        match syncs_dir.then(|| location.begin_release()) {
+            None => Ok(()),
+            Some(Release::Done) => location.io.disk().sync_dir(&location.dir).await,
+            // A release ends with a sync of the directory.
+            Some(_) => location.release_journal().await,
         }
-        Ok(())
     };
     Done::Synced(last, synced.await)
 }

@@ -56,6 +56,8 @@ struct State {
     is_stopped: bool,
     /// Whether any part of the guard may exist.
     is_guarded: bool,
+    /// Whether both parts of the guard exist, so that no other program has changed a log.
+    is_guard_whole: bool,
     has_create_failed: bool,
     /// Whether startup found only one of the file and its guard, and no token to explain that.
     is_unexplained: bool,
@@ -73,6 +75,7 @@ impl DirectoryJournal {
                 frames: 0,
                 is_stopped: false,
                 is_guarded: ottla_core::journal::guard::is_in(properties),
+                is_guard_whole: false,
                 has_create_failed: false,
                 is_unexplained: false,
             }),
@@ -92,6 +95,7 @@ impl DirectoryJournal {
         let entries = disk.list(&self.dir).await?;
         let has = |name: &str| entries.iter().any(|it| it.name == name);
         let mut state = self.state();
+        state.is_guard_whole = state.is_guarded && has(GUARD_DIR);
         state.is_guarded |= has(GUARD_DIR);
         state.is_unexplained = has(GUARD_DIR) != has(JOURNAL_FILE);
         Ok(has(GUARD_DIR))
@@ -112,6 +116,10 @@ impl DirectoryJournal {
         self.state().is_guarded
     }
 
+    fn valid_tokens(&self, files: &[Listed]) -> Vec<Token> {
+        replay::tokens(files, self.state().is_guard_whole)
+    }
+
     /// Whether this process's file exists, or could be created now.
     async fn ensure_created<I: Io>(&self, io: &I) -> bool {
         let created = self.created.get_or_try_init(|| self.create(io)).await;
@@ -128,6 +136,7 @@ impl DirectoryJournal {
         let disk = io.disk();
         self.state().is_guarded = true;
         let plain_len = guard::create(disk, &self.dir).await?;
+        self.state().is_guard_whole = true;
         let file = disk
             .open(&self.dir.join(JOURNAL_FILE), OpenMode::Create)
             .await?;
@@ -303,7 +312,8 @@ impl<I: Io> LogLocation<I> {
         self.sync_segment(segment).await
     }
 
-    async fn sync_segment(&self, segment: i64) -> io::Result<()> {
+    /// Syncs a segment's own file.
+    pub(super) async fn sync_segment(&self, segment: i64) -> io::Result<()> {
         let journal = &self.journal;
         (journal.state().machine).begin_segment_sync(self.number, segment);
         let synced = self.sync_file(FileName::Log(segment)).await;
@@ -330,6 +340,12 @@ impl<I: Io> LogLocation<I> {
         let token = journal.state().machine.issue_token();
         let path = self.dir.join(token.file_name());
         let is_created = has_journal && disk.open(&path, OpenMode::Create).await.is_ok();
+        if is_created {
+            // The token is valid without its copy.
+            _ = disk
+                .open(&self.dir.join(token.copy_name()), OpenMode::Create)
+                .await;
+        }
         let synced = match is_created {
             true => disk.sync_dir(&self.dir).await,
             false => Ok(()),
@@ -366,7 +382,7 @@ impl<I: Io> LogLocation<I> {
 
     /// Why the journal may lack entries for the partition. `files` lists its directory.
     pub(super) async fn journal_defect(&self, files: &[Listed]) -> io::Result<Option<Defect>> {
-        let tokens = replay::tokens(files);
+        let tokens = self.journal.valid_tokens(files);
         if tokens.is_empty() {
             return Ok(None);
         }
@@ -375,7 +391,7 @@ impl<I: Io> LogLocation<I> {
 
     /// Restores the segments from the journal. Returns false if the partition has no token.
     pub(super) async fn replay_journal(&self, files: &[Listed]) -> io::Result<bool> {
-        let (disk, tokens) = (self.io.disk(), replay::tokens(files));
+        let (disk, tokens) = (self.io.disk(), self.journal.valid_tokens(files));
         if !tokens.is_empty() {
             let contents = self.journal.contents(disk).await?;
             replay::restore(disk, &self.dir, &contents, &tokens).await?;
@@ -385,7 +401,7 @@ impl<I: Io> LogLocation<I> {
 
     /// Voids all entries of the partition.
     pub(super) async fn leave_journal(&self, files: &[Listed]) -> io::Result<()> {
-        self.remove_tokens(&replay::tokens(files)).await
+        self.remove_tokens(&replay::tokens(files, true)).await
     }
 
     async fn remove_tokens(&self, tokens: &[Token]) -> io::Result<()> {

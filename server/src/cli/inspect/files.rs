@@ -193,7 +193,11 @@ impl LogDir {
 
     pub(super) fn partition(&self, path: &Path) -> io::Result<PartitionDir<'_>> {
         let files = list(path)?;
-        let tokens: Vec<Token> = files.iter().filter_map(|it| Token::of_file(it)).collect();
+        let is_guard_whole = self.path.join(journal::GUARD_DIR).is_dir()
+            && self
+                .read(&self.path.join("meta.properties"))
+                .is_ok_and(|it| journal::guard::is_in(&it));
+        let tokens = Token::all(files.iter().map(String::as_str), is_guard_whole);
         let contents = self.journal.as_ref().ok();
         let entries = contents.map(Contents::entries);
         let mut replays: BTreeMap<i64, Vec<Replay>> = BTreeMap::new();

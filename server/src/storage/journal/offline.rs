@@ -47,9 +47,11 @@ pub async fn recover_journal<I: Io>(
     accepts_loss: bool,
 ) -> io::Result<JournalRecovery> {
     let (disk, mut result) = (io.disk(), JournalRecovery::default());
-    disk.metadata(&log_dir.join(META_PROPERTIES)).await?;
+    let properties = disk.read(&log_dir.join(META_PROPERTIES)).await?;
     let _lock = disk.lock(&log_dir.join(LOCK)).await?;
     let entries = disk.list(log_dir).await?;
+    let has_guard_dir = entries.iter().any(|it| it.name == GUARD_DIR);
+    let is_guard_whole = has_guard_dir && ottla_core::journal::guard::is_in(&properties);
     let contents = replay::read(disk, log_dir).await?;
     let mut points = read_points(disk, log_dir).await?;
     let mut restored = Vec::new();
@@ -59,7 +61,7 @@ pub async fn recover_journal<I: Io>(
         };
         let dir = log_dir.join(&entry.name);
         let files = recovery::list(io, &dir).await?;
-        let tokens = replay::tokens(&files);
+        let tokens = replay::tokens(&files, is_guard_whole);
         if let Some(defect) = contents.defect(&tokens) {
             result.warnings.push(format!("{name}: {defect}"));
             if accepts_loss {
@@ -76,7 +78,7 @@ pub async fn recover_journal<I: Io>(
         }
     }
     let has_journal = entries.iter().any(|it| it.name == JOURNAL_FILE);
-    if !restored.is_empty() || entries.iter().any(|it| it.name == GUARD_DIR) {
+    if !restored.is_empty() || has_guard_dir {
         remove_if_exists(io, &log_dir.join(CLEAN_SHUTDOWN)).await?;
         disk.sync_dir(log_dir).await?;
     }

@@ -22,11 +22,9 @@ pub(super) async fn read(disk: &impl Disk, log_dir: &Path) -> io::Result<Content
     }
 }
 
-pub(super) fn tokens(files: &[Listed]) -> Vec<Token> {
-    files
-        .iter()
-        .filter_map(|it| Token::of_file(&it.name))
-        .collect()
+/// See [`Token::all`].
+pub(super) fn tokens(files: &[Listed], counts_copies: bool) -> Vec<Token> {
+    Token::all(files.iter().map(|it| it.name.as_str()), counts_copies)
 }
 
 /// The highest recovery point that holds without the journal: the last segment's base offset.
@@ -68,6 +66,7 @@ pub(super) async fn restore(
 /// Durably voids the entries of these tokens.
 pub(super) async fn remove_tokens<I: Io>(io: &I, dir: &Path, tokens: &[Token]) -> io::Result<()> {
     for token in tokens {
+        remove_if_exists(io, &dir.join(token.copy_name())).await?;
         remove_if_exists(io, &dir.join(token.file_name())).await?;
     }
     io.disk().sync_dir(dir).await

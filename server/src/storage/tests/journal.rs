@@ -68,14 +68,27 @@ fn recovery_restores_acknowledged_records_from_the_journal() {
 }
 
 #[test]
-fn entries_are_void_once_kafka_has_loaded_the_log() {
-    run(|io, dir| async move {
-        fill_and_crash(&io, &dir).await;
-        let tokens = token_files(&io, &dir).await;
-        assert_eq!(tokens.len(), 1);
-        io.disk().remove_file(&tokens[0]).await.unwrap();
-        assert_eq!(restart_without_tail(&io, &dir).await, VALUES[..4]);
-    });
+fn removed_token_voids_its_entries_only_if_kafka_can_have_loaded_the_log() {
+    for (is_guarded, is_offline) in [(true, false), (true, true), (false, false), (false, true)] {
+        run(move |io, dir| async move {
+            fill_and_crash(&io, &dir).await;
+            let (disk, data) = (io.disk(), dir.join("data"));
+            let tokens = token_files(&io, &dir).await;
+            assert_eq!(tokens.len(), 1);
+            disk.remove_file(&tokens[0]).await.unwrap();
+            if is_guarded {
+                disk.create_dir_all(&data.join(GUARD_DIR)).await.unwrap();
+            }
+            if is_offline {
+                let result = recover_journal(&io, &data, false).await.unwrap();
+                assert_eq!(result.restored, usize::from(is_guarded));
+            }
+            let kept = if is_guarded && !is_offline { 6 } else { 4 };
+            assert_eq!(restart_without_tail(&io, &dir).await, VALUES[..kept]);
+            let files = disk.list(&data.join("orders-0")).await.unwrap();
+            assert_eq!(Token::all(files.iter().map(|it| &*it.name), true), []);
+        });
+    }
 }
 
 #[test]
