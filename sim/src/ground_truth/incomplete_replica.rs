@@ -45,7 +45,7 @@ pub(super) struct Commits {
     excused: BTreeSet<((Uuid, i32), i32)>,
     /// The voter whose acknowledged metadata a restore has removed, until it has that again.
     pub(super) restored_voter: Option<i32>,
-    /// The disks of clones, with their node ids. A clone acts as a voter while its original is down.
+    /// The disks of clones, by node id. A clone acts as a voter while its original is down.
     pub(super) clones: Vec<(i32, DiskDevice)>,
     /// By node id and inode.
     scans: BTreeMap<(i32, u64), Scan>,
