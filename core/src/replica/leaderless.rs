@@ -56,7 +56,7 @@ impl Replica {
     pub fn log_report(&self, leader_epoch: i32) -> Option<LogReport> {
         let log = match self.state {
             State::Failed => None,
-            State::Reopening(reopen) if reopen.has_failed => None,
+            State::Reopening(reopen) if reopen.has_failed => Some(LogSummary::UNREADABLE),
             State::Open { .. } if self.non_leader_epoch() == Some(leader_epoch) => {
                 let has_led = self.fenced_epoch == Some(leader_epoch - 1);
                 self.partition().map(|it| LogSummary::of(it, has_led))

@@ -8,6 +8,7 @@
 //! | the last leader has not restarted, and synced every write | the last leader |
 //! | one is about to report, or has just gone | no leader yet |
 //! | one has been away for long, and not all complete ones, at least two, have reported | no leader |
+//! | one has a disk error, and fewer than two complete ones have reported | no leader yet |
 //! | no complete one has reported, and as many as `min.insync.replicas` have no usable log | no leader |
 //! | one has a record of the last leader's epoch | logs that end before that epoch are passed over |
 //! | one has an uncommitted tail where others have deleted or tiered their records | it is passed over; no leader if it can have later committed ones |
@@ -30,7 +31,9 @@ pub(super) enum Knowledge<'a> {
     Away,
     /// The broker is running, but cannot report: it is Apache Kafka or an earlier release.
     Silent,
-    /// The log is missing or unreadable, or the broker is unregistered.
+    /// The broker cannot open the log at present.
+    Unreadable,
+    /// The log is missing or corrupt, or the broker is unregistered.
     NoLog,
     Log(&'a LogSummary),
 }
@@ -82,6 +85,7 @@ pub(super) fn choose(candidates: &[Candidate<'_>], copies: usize) -> Option<i32>
     let unknown = candidates.len() - logs.len();
     if any(Knowledge::RecentlyAway)
         || any(Knowledge::Away) && witnesses < complete.max(2)
+        || any(Knowledge::Unreadable) && witnesses < 2
         || witnesses == 0 && unknown >= copies
     {
         return None;

@@ -165,6 +165,7 @@ impl Controller {
         let report = report.filter(|it| it.leader_epoch == partition.leader_epoch);
         let session_end = self.session_end(id).unwrap_or(self.recovery.activated_at);
         match (report.map(|it| &it.log), reports) {
+            (Some(Some(log)), _) if *log == LogSummary::UNREADABLE => Knowledge::Unreadable,
             // An empty log in the lost directory is on a new disk.
             (Some(Some(log)), _) if log.end > 0 || !is_lost => Knowledge::Log(log),
             (Some(_), _) => Knowledge::NoLog,

@@ -26,7 +26,7 @@ pub type LogReports = BTreeMap<(Uuid, i32), LogReport>;
 pub struct LogReport {
     /// The epoch without a leader. The log gains no records during it.
     pub leader_epoch: i32,
-    /// `None` if the log is missing or cannot be opened.
+    /// `None` if the log is missing or corrupt.
     pub log: Option<LogSummary>,
 }
 
@@ -47,6 +47,16 @@ pub struct LogSummary {
 }
 
 impl LogSummary {
+    /// Stands for a log that the broker keeps trying to open after a disk error.
+    pub(crate) const UNREADABLE: Self = Self {
+        start: -1,
+        high_watermark: -1,
+        end: -1,
+        epochs: Vec::new(),
+        is_intact: false,
+        has_led: false,
+    };
+
     /// The summary of an open partition.
     pub(crate) fn of(partition: &Partition, has_led: bool) -> Self {
         let offsets = partition.offsets();

@@ -54,6 +54,15 @@ fn absent_replica_is_awaited_unless_two_complete_ones_have_reported() {
 }
 
 #[test]
+fn log_with_a_disk_error_is_awaited_unless_two_complete_ones_have_reported() {
+    use Knowledge::*;
+    let (restored, other) = (log(&[0]), log(&[0, 0]));
+    let replicas = [Log(&restored), Unreadable, Log(&other)];
+    assert_eq!(winner(&replicas, 2, 2), None);
+    assert_eq!(winner(&replicas, 3, 2), Some(2));
+}
+
+#[test]
 fn lost_log_is_awaited_if_it_may_have_the_only_copy() {
     use Knowledge::*;
     let other = log(&[0]);
