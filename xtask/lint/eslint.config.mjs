@@ -7,7 +7,7 @@ export default [
   { languageOptions: { globals: { ...globals.node, ...globals.browser } } },
   {
     // The console shows untrusted text, so it must never parse a string as markup or code.
-    files: ["server/src/cli/console/web/**"],
+    files: ["server/console/src/web/**"],
     rules: {
       "no-eval": "error",
       "no-restricted-properties": [

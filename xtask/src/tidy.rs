@@ -274,7 +274,7 @@ mod tests {
     #[test]
     fn std_in_core_is_found() {
         assert_eq!(findings("core/src/lib.rs", "extern crate std;"), 1);
-        assert_eq!(findings("server/src/lib.rs", "extern crate std;"), 0);
+        assert_eq!(findings("server/broker/src/lib.rs", "extern crate std;"), 0);
     }
 
     #[test]

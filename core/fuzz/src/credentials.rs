@@ -1,6 +1,6 @@
 //! Fuzz targets for tokens, key stores and certificates.
 
-#[path = "../../../server/src/security/jws.rs"]
+#[path = "../../../server/broker/src/security/jws.rs"]
 mod jws;
 
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD as URL, Engine as _};

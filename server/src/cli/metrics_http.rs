@@ -101,7 +101,7 @@ async fn ready(State(monitor): State<Arc<Monitor>>) -> (StatusCode, String) {
 
 async fn metrics(State(monitor): State<Arc<Monitor>>) -> Response {
     let scraped = match monitor.broker.get() {
-        Some(broker) => broker.scrape().await,
+        Some(broker) => ottla_node::scrape(broker).await,
         None => Ok(Exposition::default()),
     };
     let Ok(mut out) = scraped else {

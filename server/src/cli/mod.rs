@@ -1,46 +1,8 @@
 //! Command-line parsing and dispatch to the subcommands.
 
-pub(crate) mod server;
-
-mod acl;
-mod cluster;
-mod config;
-mod config_file;
-mod config_warnings;
-mod connection;
-mod console;
-mod consume;
-mod consume_range;
-mod dev;
-mod doctor;
-mod group;
-mod health;
-mod health_report;
-mod inspect;
-mod lines;
-mod log_format;
 mod metrics_http;
-mod partition;
 mod process_metrics;
-mod produce;
-mod profile;
-mod profile_store;
-mod quota;
-mod rebalance;
-mod record_format;
-mod record_json;
-mod recordings;
-mod scram;
-mod size_limit;
-mod storage;
-mod tiered;
-mod tool;
-mod topic;
-mod topic_describe;
-mod txn;
-mod units;
-mod user;
-mod voters;
+mod server;
 
 use std::{
     io,
@@ -51,8 +13,7 @@ use std::{
 use clap::{CommandFactory as _, Parser, Subcommand, ValueEnum as _};
 use clap_complete::Shell;
 use ottla_client::text;
-
-use self::server::ServerArgs;
+use ottla_tools::{node_config::ServerArgs, tool};
 
 /// Apache Kafka, rebuilt in Rust. Without a command, runs a single node on 127.0.0.1:9092.
 #[derive(Debug, Parser)]
@@ -67,43 +28,11 @@ enum Command {
     /// Runs a broker.
     Server(ServerArgs),
     /// Runs a cluster in memory that fails on demand, for testing applications.
-    Dev(dev::DevArgs),
-    /// Manages topics.
-    Topic(topic::TopicArgs),
-    /// Writes the lines of standard input to a topic.
-    Produce(produce::ProduceArgs),
-    /// Writes a topic's records to standard output.
-    Consume(consume::ConsumeArgs),
-    /// Manages consumer groups.
-    Group(group::GroupArgs),
-    /// Reassigns partitions and elects leaders.
-    Partition(partition::PartitionArgs),
-    /// Checks and rebalances a cluster, and removes nodes.
-    Cluster(cluster::ClusterArgs),
-    /// Shows and changes the configuration of brokers, topics and groups.
-    Config(config::ConfigArgs),
-    /// Checks a machine or a cluster for problems, and suggests remedies.
-    Doctor(doctor::DoctorArgs),
-    /// Manages saved connection settings.
-    Profile(profile::ProfileArgs),
-    /// Manages ACLs.
-    Acl(acl::AclArgs),
-    /// Manages SCRAM users.
-    User(user::UserArgs),
-    /// Manages client quotas.
-    Quota(quota::QuotaArgs),
-    /// Inspects and aborts transactions.
-    Txn(txn::TxnArgs),
-    /// Formats and inspects log directories.
-    Storage(storage::StorageArgs),
-    /// Takes over or copies the object store of tiered storage.
-    Tiered(tiered::TieredArgs),
-    /// Replays flight recordings, and checks each output against its recorded hash.
-    Replay(recordings::replay::ReplayArgs),
-    /// Collects information for a bug report.
-    Debug(recordings::bundle::DebugArgs),
+    Dev(ottla_dev::DevArgs),
+    #[command(flatten)]
+    Tool(ottla_tools::Command),
     /// Serves the web console.
-    Console(console::ConsoleArgs),
+    Console(ottla_console::ConsoleArgs),
     /// Writes a completion script for a shell.
     Completions {
         /// The shell to generate the script for.
@@ -136,25 +65,9 @@ pub(crate) fn run() -> ExitCode {
     match parsed.command {
         None => server::run(&ServerArgs::default()),
         Some(Command::Server(args)) => server::run(&args),
-        Some(Command::Dev(args)) => dev::run(args),
-        Some(Command::Topic(args)) => topic::run(args),
-        Some(Command::Produce(args)) => produce::run(args),
-        Some(Command::Consume(args)) => consume::run(args),
-        Some(Command::Group(args)) => group::run(args),
-        Some(Command::Partition(args)) => partition::run(args),
-        Some(Command::Cluster(args)) => cluster::run(args),
-        Some(Command::Config(args)) => config::run(args),
-        Some(Command::Doctor(args)) => doctor::run(args),
-        Some(Command::Profile(args)) => profile::run(args),
-        Some(Command::Acl(args)) => acl::run(args),
-        Some(Command::User(args)) => user::run(args),
-        Some(Command::Quota(args)) => quota::run(args),
-        Some(Command::Txn(args)) => txn::run(args),
-        Some(Command::Storage(args)) => storage::run(args),
-        Some(Command::Tiered(args)) => tiered::run(args),
-        Some(Command::Replay(args)) => recordings::replay::run(&args),
-        Some(Command::Debug(args)) => recordings::bundle::run(args),
-        Some(Command::Console(args)) => console::run(args),
+        Some(Command::Dev(args)) => ottla_dev::run(args, ottla::timeline::page),
+        Some(Command::Tool(command)) => command.run(),
+        Some(Command::Console(args)) => ottla_console::run(args),
         Some(Command::Completions { shell }) => {
             let mut command = Ottla::command();
             // Buffer the script, because the generator panics on a closed pipe.

@@ -1,43 +1,26 @@
 //! `ottla server`, and `ottla` alone: runs a broker until SIGTERM or SIGINT.
 
-mod environment;
-mod sources;
 mod systemd;
-mod unread;
-mod volume;
 
-use std::{fs, io::Write, path::PathBuf, process::ExitCode};
+use std::{fs, io::Write, process::ExitCode};
 
-use clap::Args;
-use ottla::{
-    Broker, BrokerSettings, Loggers, RunningBroker,
-    config::{BrokerConfig, LogFormat},
-};
+use ottla::{BrokerSettings, config::BrokerConfig};
 use ottla_client::text::escape;
 use ottla_io::{
     Spawn as _,
     host::HostIo,
     real::{self, DirectIo, RealIo},
 };
+use ottla_node::Node;
+use ottla_tools::{
+    config_file,
+    logging::log_to_stderr,
+    node_config::{ServerArgs, advertise, sources, volume},
+    tool,
+};
 use tracing::{error, info, warn};
-use tracing_subscriber::{filter::Targets, prelude::*, reload};
 
-use super::{config_file, console, log_format, metrics_http::Monitor, tool};
-
-/// Runs a broker.
-#[derive(Args, Clone, Debug, Default)]
-pub(crate) struct ServerArgs {
-    /// A server.properties file in Apache Kafka's format.
-    file: Option<PathBuf>,
-    /// Override a property of the file; may be repeated.
-    #[arg(long = "override", value_name = "KEY=VALUE")]
-    overrides: Vec<String>,
-    /// Apply KAFKA_* variables and CLUSTER_ID as Apache Kafka's container image does. This is the
-    /// default without FILE. If KAFKA_PROCESS_ROLES is set, FILE gives only the default of
-    /// log.dirs.
-    #[arg(long)]
-    from_env: bool,
-}
+use super::metrics_http::Monitor;
 
 /// Runs a broker until it stops. A start-up failure prints one line on standard error.
 pub(crate) fn run(args: &ServerArgs) -> ExitCode {
@@ -72,18 +55,6 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
     }
 }
 
-/// The configuration that `ottla server --from-env` would run with.
-pub(super) fn config_from_env(file: Option<PathBuf>) -> Result<BrokerConfig, String> {
-    let args = ServerArgs {
-        file,
-        from_env: true,
-        ..Default::default()
-    };
-    let mut config = sources::load(&args)?.config;
-    advertise(&mut config);
-    Ok(config)
-}
-
 /// The default object store is next to the log directory. If that is a container's volume, the
 /// store would disappear with the container.
 fn check_default_store(config: &BrokerConfig) -> Result<(), &'static str> {
@@ -103,46 +74,6 @@ fn check_default_store(config: &BrokerConfig) -> Result<(), &'static str> {
             "set ottla.remote.storage.url: the log directory is a mount point, so the default folder next to it may not be durable",
         ),
         false => Ok(()),
-    }
-}
-
-/// Starts logging with the filter in `RUST_LOG`, or else at `level`. The result allows changing log
-/// levels at run time.
-pub(super) fn log_to_stderr(level: &str, format: LogFormat) -> Loggers {
-    let from_env = std::env::var("RUST_LOG").ok();
-    let from_env = from_env.filter(|text| !text.is_empty() && text.parse::<Targets>().is_ok());
-    let filter = from_env.unwrap_or_else(|| level.to_owned());
-    let levels = |filter: &str| filter.parse::<Targets>().unwrap_or_default();
-    let (filter_layer, handle) = reload::Layer::new(levels(&filter));
-    tracing_subscriber::registry()
-        .with(filter_layer)
-        .with(log_format::layer(format))
-        .init();
-    Loggers::new(&filter, move |filter| {
-        if let Err(error) = handle.reload(levels(filter)) {
-            error!(%error, filter, "failed to change log levels");
-        }
-    })
-}
-
-/// Advertises the host name for wildcard listeners, as Kafka does. Falls back to `localhost` if the
-/// host cannot resolve its own name, because clients are then unlikely to resolve it.
-pub(super) fn advertise(config: &mut BrokerConfig) {
-    use std::net::ToSocketAddrs;
-
-    if !config.has_wildcards() {
-        return;
-    }
-    let uname = rustix::system::uname();
-    let name = uname.nodename().to_str().ok();
-    let resolves = |name: &&str| (*name, 0).to_socket_addrs().is_ok();
-    let host = name.filter(resolves).unwrap_or("localhost");
-    config.advertise_wildcards_as(host);
-    if !config.wildcard_listeners.is_empty() {
-        warn!(
-            "{} listens on every address, and advertised.listeners is not set: advertising {host}",
-            config.wildcard_listeners.join(", ")
-        );
     }
 }
 
@@ -166,12 +97,12 @@ async fn serve(
         Ok(monitor) => monitor,
         Err(reason) => return fail(&reason),
     };
-    let running = match Broker::start(HostIo::new(io.clone()), settings).await {
+    let running = match Node::start(HostIo::new(io.clone()), settings).await {
         Ok(running) => running,
         Err(error) => return fail(&error.to_string()),
     };
     monitor.attach(&running);
-    let console = console::start_embedded(&io, &config, !is_trial, running.addresses());
+    let console = ottla_console::start_embedded(&io, &config, !is_trial, running.addresses());
     let console = match console.await {
         Ok(url) => url,
         Err(reason) => {
@@ -208,7 +139,7 @@ async fn serve(
 /// Prints the addresses, the log directories and example commands for a first-time user.
 fn print_banner(
     config: &BrokerConfig,
-    running: &RunningBroker<HostIo>,
+    running: &Node,
     console: Option<&str>,
 ) -> std::io::Result<()> {
     let addresses: Vec<String> = running

@@ -9,17 +9,19 @@ use std::{
     time::Duration,
 };
 
-use ottla::{Broker, BrokerSettings, config::BrokerConfig};
+use ottla::{BrokerSettings, config::BrokerConfig};
 use ottla_client::{
     ClientConfig, OffsetAndMetadata, OffsetSpec, TopicPartition,
     admin::{Admin, NewTopic},
     consumer::{Assignor, AutoOffsetReset, Consumer, ConsumerConfig, ConsumerRecord},
     producer::{Producer, Record},
 };
+use ottla_io::host::HostIo;
 use ottla_io::{
     Clock, Io, Listener, Net, Spawn,
     real::{self, RealIo},
 };
+use ottla_node::Node;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,7 +35,9 @@ fn with_broker<F: Future<Output = ()>>(test: impl FnOnce(RealIo, String) -> F) {
     ];
     let settings = BrokerSettings::new(&BrokerConfig::single_node(&settings).unwrap());
     real::run(|io| async move {
-        let running = Broker::start(io.clone(), settings).await.unwrap();
+        let running = Node::start(HostIo::new(io.clone()), settings)
+            .await
+            .unwrap();
         let address = running.addresses()[0].to_string();
         test(io, address).await;
         running.shutdown().await;

@@ -4,12 +4,14 @@
 use std::{future::Future, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use ottla::{Broker, BrokerSettings, RunningBroker, StartError, config::BrokerConfig};
+use ottla::{Broker, BrokerSettings, StartError, config::BrokerConfig};
 use ottla_core::limits::REQUEST_BYTES_PER_CONNECTION_MAX;
 use ottla_io::{
     Clock, Io, Net,
+    host::HostIo,
     real::{self, RealIo, RealStream},
 };
+use ottla_node::Node;
 use ottla_wire::{
     Encoder, ErrorCode, Message,
     codec::RawTaggedField,
@@ -27,7 +29,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) struct TestBroker {
     pub(super) io: RealIo,
-    running: RunningBroker<RealIo>,
+    running: Node,
     pub(super) address: SocketAddr,
 }
 
@@ -48,7 +50,9 @@ where
     let dir = tempfile::tempdir().unwrap();
     let settings = settings(dir.path(), overrides);
     real::run(|io| async move {
-        let running = Broker::start(io.clone(), settings).await.unwrap();
+        let running = Node::start(HostIo::new(io.clone()), settings)
+            .await
+            .unwrap();
         let address = running.addresses()[0];
         let env = test(TestBroker {
             io,
@@ -62,7 +66,7 @@ where
 }
 
 impl TestBroker {
-    pub(super) fn broker(&self) -> &Arc<Broker<RealIo>> {
+    pub(super) fn broker(&self) -> &Arc<Broker<HostIo>> {
         self.running.broker()
     }
 
@@ -451,7 +455,9 @@ fn shutdown_closes_connections_and_releases_the_log_dir() {
     let settings = settings(dir.path(), &[]);
     real::run(|io| async move {
         for _ in 0..2 {
-            let running = Broker::start(io.clone(), settings.clone()).await.unwrap();
+            let running = Node::start(HostIo::new(io.clone()), settings.clone())
+                .await
+                .unwrap();
             let mut stream = io.net().connect(running.addresses()[0]).await.unwrap();
             stream
                 .write_all(&frame(ApiKey::ApiVersions, 4, 1, &api_versions()))
@@ -472,7 +478,7 @@ fn start_reports_a_port_in_use() {
         let dir = tempfile::tempdir().unwrap();
         let listeners = format!("listeners=PLAINTEXT://{}", env.address);
         let settings = settings(dir.path(), &[&listeners]);
-        let error = Broker::start(env.io.clone(), settings.clone())
+        let error = Node::start(HostIo::new(env.io.clone()), settings.clone())
             .await
             .err()
             .unwrap();
@@ -484,7 +490,10 @@ fn start_reports_a_port_in_use() {
         );
         assert_eq!(message, expected);
         // The first attempt released the log directory lock.
-        let error = Broker::start(env.io.clone(), settings).await.err().unwrap();
+        let error = Node::start(HostIo::new(env.io.clone()), settings)
+            .await
+            .err()
+            .unwrap();
         assert!(matches!(error, StartError::Listen { .. }));
         env
     });
@@ -495,10 +504,10 @@ fn start_reports_a_log_dir_that_is_locked_or_of_another_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_owned();
     real::run(|io| async move {
-        let running = Broker::start(io.clone(), settings(&path, &[]))
+        let running = Node::start(HostIo::new(io.clone()), settings(&path, &[]))
             .await
             .unwrap();
-        let error = Broker::start(io.clone(), settings(&path, &[]))
+        let error = Node::start(HostIo::new(io.clone()), settings(&path, &[]))
             .await
             .err()
             .unwrap();
@@ -510,7 +519,7 @@ fn start_reports_a_log_dir_that_is_locked_or_of_another_cluster() {
         running.shutdown().await;
 
         let other = settings(&path, &["ottla.cluster.id=AAAAAAAAAAAAAAAAAAAAAA"]);
-        let message = Broker::start(io.clone(), other)
+        let message = Node::start(HostIo::new(io.clone()), other)
             .await
             .err()
             .unwrap()

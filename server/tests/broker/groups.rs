@@ -15,17 +15,19 @@ use std::{
     time::Duration,
 };
 
-use ottla::{Broker, BrokerSettings, config::BrokerConfig};
+use ottla::{BrokerSettings, config::BrokerConfig};
 use ottla_client::{
     IsolationLevel, OffsetSpec, TopicPartition,
     admin::{Admin, NewTopic},
     consumer::{Assignor, AutoOffsetReset, Consumer, ConsumerConfig, GroupMetadata},
     producer::{Producer, Record},
 };
+use ottla_io::host::HostIo;
 use ottla_io::{
     Clock,
     real::{self, RealIo, RealStream},
 };
+use ottla_node::Node;
 use ottla_wire::messages::{
     ApiKey, OffsetCommitRequest, OffsetCommitResponse,
     offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
@@ -203,7 +205,9 @@ fn with_broker(assignor: Assignor) {
     ];
     let settings = BrokerSettings::new(&BrokerConfig::single_node(&settings).unwrap());
     real::run(|io| async move {
-        let running = Broker::start(io.clone(), settings).await.unwrap();
+        let running = Node::start(HostIo::new(io.clone()), settings)
+            .await
+            .unwrap();
         let address = running.addresses()[0].to_string();
         crash_one_of_three_members(io, address, assignor).await;
         running.shutdown().await;

@@ -4,16 +4,18 @@
 
 use std::time::Duration;
 
-use ottla::{Broker, BrokerSettings, config::BrokerConfig};
+use ottla::{BrokerSettings, config::BrokerConfig};
 use ottla_client::{
     IsolationLevel, OffsetSpec, TopicPartition,
     admin::{Admin, NewTopic},
     producer::{Producer, Record},
 };
+use ottla_io::host::HostIo;
 use ottla_io::{
     Clock,
     real::{self, RealIo},
 };
+use ottla_node::Node;
 use ottla_wire::ErrorCode;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -38,7 +40,9 @@ fn alter_replica_log_dirs_moves_a_partition_and_keeps_its_records() {
     ];
     let settings = BrokerSettings::new(&BrokerConfig::single_node(&settings).unwrap());
     real::run(|io| async move {
-        let running = Broker::start(io.clone(), settings).await.unwrap();
+        let running = Node::start(HostIo::new(io.clone()), settings)
+            .await
+            .unwrap();
         let address = running.addresses()[0].to_string();
         let admin = Admin::new(io.clone(), [&address]).unwrap();
         let topic = NewTopic::new("orders", 1, 1);

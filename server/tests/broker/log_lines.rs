@@ -8,10 +8,12 @@ use std::{
     time::Duration,
 };
 
-use ottla::{Broker, BrokerSettings, config::BrokerConfig};
+use ottla::{BrokerSettings, config::BrokerConfig};
 use ottla_client::admin::{Admin, ConfigAlteration, ConfigResource, NewTopic};
 use ottla_core::limits::LOGGED_CHANGES_MAX;
+use ottla_io::host::HostIo;
 use ottla_io::{Clock, real};
+use ottla_node::Node;
 use ottla_wire::messages::{
     ApiKey, ConsumerGroupHeartbeatRequest, FindCoordinatorRequest, IncrementalAlterConfigsRequest,
     JoinGroupRequest, LeaveGroupRequest, MetadataRequest,
@@ -89,7 +91,9 @@ fn each_change_of_a_topic_is_one_line_and_a_restart_repeats_none() {
     ];
     let settings = BrokerSettings::new(&BrokerConfig::single_node(&overrides).unwrap());
     let id = real::run(|io| async move {
-        let running = Broker::start(io.clone(), settings.clone()).await.unwrap();
+        let running = Node::start(HostIo::new(io.clone()), settings.clone())
+            .await
+            .unwrap();
         let admin = Admin::new(io.clone(), [running.addresses()[0].to_string()]).unwrap();
         let mut topic = NewTopic::new("audited", 2, 1);
         topic
@@ -108,7 +112,9 @@ fn each_change_of_a_topic_is_one_line_and_a_restart_repeats_none() {
         admin.create_partitions("audited", 4, None).await.unwrap();
         admin.close().await;
         running.shutdown().await;
-        let running = Broker::start(io.clone(), settings).await.unwrap();
+        let running = Node::start(HostIo::new(io.clone()), settings)
+            .await
+            .unwrap();
         let admin = Admin::new(io, [running.addresses()[0].to_string()]).unwrap();
         admin.delete_topic("audited").await.unwrap();
         admin.close().await;

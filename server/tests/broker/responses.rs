@@ -117,7 +117,7 @@ fn appended_produce_releases_its_frame_while_it_waits_for_a_follower() {
             _held: held,
         });
         let request = dispatch::read_header(frame, &Arc::new(info)).unwrap();
-        let mut pending = dispatch::handle(broker, request);
+        let mut pending = ottla_node::handle(broker, request);
         tokio::select! {
             biased;
             reply = &mut pending => panic!("completed without a follower fetch: {reply:?}"),

@@ -12,11 +12,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use ottla::{Broker, BrokerSettings, RunningBroker, config::BrokerConfig};
+use ottla::{BrokerSettings, config::BrokerConfig};
 use ottla_client::{
     TopicPartition,
     admin::{Admin, ConfigAlteration, ConfigResource, NewTopic, ResourceType},
 };
+use ottla_io::host::HostIo;
 use ottla_io::{
     Clock, Io, Net,
     real::{self, RealIo},
@@ -44,7 +45,7 @@ const NEWEST: i64 = 13;
 
 struct Node {
     io: RealIo,
-    running: RunningBroker<RealIo>,
+    running: ottla_node::Node,
     admin: Admin<RealIo>,
 }
 
@@ -79,7 +80,7 @@ impl Node {
             .tiered
             .iter_mut()
             .for_each(|it| it.chunk_bytes = 700);
-        let running = Broker::start(io.clone(), settings)
+        let running = ottla_node::Node::start(HostIo::new(io.clone()), settings)
             .await
             .map_err(|error| error.to_string())?;
         let admin = Admin::new(io.clone(), [running.addresses()[0].to_string()]).unwrap();

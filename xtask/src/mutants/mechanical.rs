@@ -16,9 +16,9 @@ const DIRECTORIES: [&str; 11] = [
     "core/src/quorum",
     "core/src/replica",
     "core/src/replication",
-    "server/src/coordinator",
-    "server/src/quorum",
-    "server/src/replication",
+    "server/broker/src/coordinator",
+    "server/broker/src/quorum",
+    "server/broker/src/replication",
 ];
 
 /// Lines that only observe: changing one cannot change the broker's behaviour.

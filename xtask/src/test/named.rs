@@ -12,12 +12,17 @@ use crate::{
 };
 
 /// Crate directories and their packages. A nested crate comes before its parent.
-const PACKAGES: [(&str, &str); 8] = [
+const PACKAGES: [(&str, &str); 13] = [
     ("core/wire", "ottla-wire"),
     ("core", "ottla-core"),
     ("io", "ottla-io"),
     ("client/load", "ottla-load"),
     ("client", "ottla-client"),
+    ("server/broker", "ottla-broker"),
+    ("server/console", "ottla-console"),
+    ("server/dev", "ottla-dev"),
+    ("server/node", "ottla-node"),
+    ("server/tools", "ottla-tools"),
     ("server", "ottla"),
     ("sim", SIMULATOR),
     ("xtask", "xtask"),

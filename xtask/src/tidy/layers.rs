@@ -17,7 +17,7 @@ const CRATE_ROOTS: &[&str] = &[
     "client/src/lib.rs",
     "core/wire/src/lib.rs",
     "io/src/lib.rs",
-    "server/src/lib.rs",
+    "server/broker/src/lib.rs",
     "sim/src/main.rs",
 ];
 

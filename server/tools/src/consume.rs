@@ -1,0 +1,249 @@
+//! `ottla consume`: writes records to standard output.
+//!
+//! A pipe or a file gets the bytes unchanged. A terminal gets control characters escaped.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, IsTerminal as _, Write},
+    process::ExitCode,
+    time::Duration,
+};
+
+use clap::Args;
+use ottla_client::{
+    IsolationLevel, Topic, TopicPartition,
+    consumer::{Consumer, ConsumerConfig, ConsumerError, ConsumerRecord},
+};
+use ottla_io::{Clock as _, real::RealIo};
+
+use super::{
+    connection::Cluster,
+    consume_range::{Offsets, RangeArgs, failure, poll_before},
+    record_format::{Format, Sink},
+    record_json,
+    tool::{self, Failure},
+};
+
+/// How often a waiting consumer checks whether standard output is closed.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Writes a topic's records to standard output, one per line, until stopped.
+///
+/// A pipe or a file gets the bytes unchanged. On a terminal, control characters are escaped.
+#[derive(Debug, Args)]
+pub struct ConsumeArgs {
+    /// The topic to consume.
+    topic: String,
+    #[command(flatten)]
+    cluster: Cluster,
+    #[command(flatten)]
+    range: RangeArgs,
+    /// Join this consumer group and commit its offsets.
+    #[arg(long, short, conflicts_with_all = ["offset", "since", "until", "last", "exit"])]
+    group: Option<String>,
+    /// Stop after this many records.
+    #[arg(long, short = 'n', short_alias = 'c', alias = "num")]
+    max_messages: Option<u64>,
+    /// Consume only this partition.
+    #[arg(long, short, conflicts_with = "group")]
+    partition: Option<i32>,
+    /// Skip the records of aborted transactions, and wait for open ones to end.
+    #[arg(long)]
+    read_committed: bool,
+    /// Print the key and a tab before the value.
+    #[arg(long)]
+    print_key: bool,
+    /// Print the headers and a tab before the key and value.
+    #[arg(long)]
+    print_headers: bool,
+    /// Print the timestamp and a tab at the start of the line.
+    #[arg(long)]
+    timestamp: bool,
+    /// Print each record in this format, such as '%p:%o %k=%v\n'.
+    ///
+    /// Fields: %t topic, %p partition, %o offset, %e leader epoch, %T timestamp, %k key, %v or %s
+    /// value, %h headers, %K key size, %V or %S value size. Variants: %T{iso}, %h{NAME}, and {hex}
+    /// or {base64} after %k and %v. Escapes: \n, \r, \t, \xHH, \\ and %%.
+    #[arg(long, short, conflicts_with_all = ["print_key", "print_headers", "timestamp", "json"])]
+    format: Option<String>,
+    /// Print this for a null key, value or header [default: `null`, or nothing with --format].
+    #[arg(long, value_name = "TEXT", conflicts_with = "json")]
+    null: Option<String>,
+    /// Short for --null NULL.
+    #[arg(short = 'Z', conflicts_with_all = ["null", "json"])]
+    marks_null: bool,
+    /// Print each record as a line of JSON, which `ottla produce --json` reads. Bytes that are not
+    /// UTF-8 are also given in base64.
+    #[arg(long, short = 'J')]
+    json: bool,
+}
+
+impl ConsumeArgs {
+    /// The output format; `None` for JSON.
+    fn format(&self) -> Result<Option<Format>, Failure> {
+        let columns = [
+            (self.timestamp, "%T\t"),
+            (self.print_headers, "%h\t"),
+            (self.print_key, "%k\t"),
+            (true, "%v\n"),
+        ];
+        let shown = columns.iter().filter(|(is_shown, _)| *is_shown);
+        let default: String = shown.map(|(_, field)| *field).collect();
+        let (text, null) = match &self.format {
+            Some(text) => (text, ""),
+            None => (&default, "null"),
+        };
+        let null = if self.marks_null { "NULL" } else { null };
+        let format = Format::parse(text, self.null.as_deref().unwrap_or(null)).map_err(|why| {
+            Failure::new(format!("invalid --format: {why}"))
+                .hint("`ottla consume --help` lists the fields")
+        })?;
+        Ok((!self.json).then_some(format))
+    }
+
+    fn partitions(&self, topic: &Topic) -> Result<Vec<TopicPartition>, Failure> {
+        let all = topic.partitions.iter().map(|p| p.index);
+        let selected = all.filter(|p| self.partition.is_none_or(|only| only == *p));
+        let selected = selected.map(|p| TopicPartition::new(self.topic.as_str(), p));
+        let selected: Vec<_> = selected.collect();
+        if selected.is_empty() {
+            return Err(Failure::new(format!(
+                "topic {} has no partition {}, only 0 to {}",
+                self.topic,
+                self.partition.unwrap_or_default(),
+                topic.partitions.len().saturating_sub(1)
+            )));
+        }
+        Ok(selected)
+    }
+
+    fn config(&self) -> ConsumerConfig {
+        let mut config = ConsumerConfig {
+            group_id: self.group.as_deref().map(Into::into),
+            auto_offset_reset: self.range.reset(),
+            max_poll_records: 10_000,
+            ..ConsumerConfig::default()
+        };
+        if self.read_committed {
+            config.isolation_level = IsolationLevel::ReadCommitted;
+        }
+        if self.range.seeks_repeatedly() {
+            // A seek takes effect only when the pending fetch has returned.
+            config.fetch_max_wait = Duration::from_millis(50);
+        }
+        config.client.allow_auto_create_topics = false;
+        config
+    }
+}
+
+pub(crate) fn run(args: ConsumeArgs) -> ExitCode {
+    tool::run(|io| async move {
+        let format = args.format()?;
+        let session = args.cluster.session(&io).await?;
+        let admin = session.admin()?;
+        let topic = admin.describe_topic(args.topic.as_str()).await;
+        admin.close().await;
+        let topic = topic.map_err(|e| tool::named(&format!("topic {}", args.topic), e))?;
+        let config = args.config();
+        // From here on, a signal must let the consumer commit its offsets and leave the group.
+        let mut termination = io.termination()?;
+        let mut consumer = Consumer::with_client(session.client(config.client.clone())?, config);
+        if args.group.is_some() {
+            consumer.subscribe([args.topic.as_str()]).map_err(failure)?;
+        } else {
+            consumer.assign(args.partitions(&topic)?);
+        }
+        let seek_and_read = async {
+            let ends = args.range.seek(&mut consumer, io.now().wall.0).await?;
+            read(&mut consumer, args.max_messages, ends, format.as_ref()).await
+        };
+        let read = tokio::select! {
+            biased;
+            () = termination.requested() => Ok(()),
+            read = seek_and_read => read,
+        };
+        let closed = consumer.close().await.map_err(failure);
+        read.and(closed)
+    })
+}
+
+/// Prints at most `count` records, and only those before `ends`.
+async fn read(
+    consumer: &mut Consumer<RealIo>,
+    count: Option<u64>,
+    mut ends: Option<Offsets>,
+    format: Option<&Format>,
+) -> Result<(), Failure> {
+    let bar = tool::progress("read");
+    let mut remaining = count.unwrap_or(u64::MAX);
+    // The first offset of the last poll, for each partition.
+    let mut poll_start = BTreeMap::new();
+    while remaining > 0 {
+        if tool::is_stdout_closed() {
+            return rewind(consumer, &poll_start);
+        }
+        let records = match &mut ends {
+            Some(ends) => poll_before(consumer, ends).await?,
+            None => Some(consumer.poll(POLL_TIMEOUT).await.map_err(failure)?),
+        };
+        let Some(records) = records else { break };
+        poll_start.clear();
+        for record in &records {
+            poll_start
+                .entry(record.topic_partition())
+                .or_insert(record.offset);
+        }
+        let take = records
+            .len()
+            .min(usize::try_from(remaining).unwrap_or(usize::MAX));
+        match write(&records[..take], format) {
+            Ok(()) => {}
+            Err(error) if tool::is_broken_pipe(&error) => return rewind(consumer, &poll_start),
+            Err(error) => return Err(error.into()),
+        }
+        if take < records.len() {
+            // Seek back, so that unprinted records are not committed.
+            for skipped in records[take..].iter().rev() {
+                consumer
+                    .seek(&skipped.topic_partition(), skipped.offset)
+                    .map_err(failure)?;
+            }
+        }
+        remaining -= take as u64;
+        bar.inc(take as u64);
+    }
+    bar.finish();
+    Ok(())
+}
+
+/// Seeks back to the start of the last poll after standard output was closed. We cannot know how
+/// much of that poll the downstream process read, so the group must consume it again.
+fn rewind(
+    consumer: &mut Consumer<RealIo>,
+    poll_start: &BTreeMap<TopicPartition, i64>,
+) -> Result<(), Failure> {
+    for (partition, offset) in poll_start {
+        // A partition that has been revoked since the poll belongs to another member.
+        match consumer.seek(partition, *offset) {
+            Ok(()) | Err(ConsumerError::NotAssigned(_)) => {}
+            Err(error) => return Err(failure(error)),
+        }
+    }
+    Ok(())
+}
+
+/// Writes all records of a poll before the next poll, so that a slow downstream process applies
+/// backpressure.
+fn write(records: &[ConsumerRecord], format: Option<&Format>) -> io::Result<()> {
+    let mut sink = Sink {
+        out: io::BufWriter::with_capacity(256 << 10, io::stdout().lock()),
+        escapes: io::stdout().is_terminal(),
+    };
+    for record in records {
+        match format {
+            Some(format) => format.write(&mut sink, record)?,
+            None => writeln!(sink.out, "{}", record_json::line(record))?,
+        }
+    }
+    sink.out.flush()
+}

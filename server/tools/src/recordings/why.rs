@@ -1,0 +1,112 @@
+//! `ottla group why` and `ottla partition why`.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use ottla_client::TopicPartition;
+use ottla_core::recorder::{Explanation, GroupHistory, PartitionHistory, Report};
+use serde_json::{Value, json};
+
+use super::{
+    guard, replay,
+    sources::{self, Sources},
+};
+use crate::{
+    tool::{self, Failure, counted, print},
+    units::iso,
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct WhyArgs {
+    #[command(flatten)]
+    sources: Sources,
+    /// Show the last N events.
+    #[arg(long, short = 'n', value_name = "N", default_value_t = 20)]
+    last: usize,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// The period that each node's recordings cover.
+type Coverage = BTreeMap<i32, (i64, i64)>;
+
+pub(crate) fn group(id: &str, args: &WhyArgs) -> Result<(), Failure> {
+    let mut history = GroupHistory::new(id);
+    let coverage = read_all(args, &mut |file| history.read(file, guard))?;
+    show(&format!("group {id}"), history.explain(), &coverage, args)
+}
+
+pub(crate) fn partition(name: &TopicPartition, args: &WhyArgs) -> Result<(), Failure> {
+    let mut history = PartitionHistory::new(&name.topic, name.partition);
+    let coverage = read_all(args, &mut |file| history.read(file, guard))?;
+    let subject = format!("partition {}:{}", name.topic, name.partition);
+    show(&subject, history.explain(), &coverage, args)
+}
+
+/// Reads each recording, and warns of what limits the explanation.
+fn read_all(args: &WhyArgs, read: &mut dyn FnMut(&[u8]) -> Report) -> Result<Coverage, Failure> {
+    let mut coverage = Coverage::new();
+    for path in args.sources.files()? {
+        let (report, path) = (read(&sources::read(&path)?), path.display());
+        let foreign = report.runs.iter().rfind(|run| run.is_foreign);
+        let has_gaps = report.runs.iter().any(|run| !run.notes.is_empty());
+        match replay::verdict(&report) {
+            Some(why) if report.runs.iter().all(|run| run.is_foreign) => {
+                return Err(Failure::new(format!("{path}: {why}")));
+            }
+            Some(why) => tool::warn(&format!("{path}: {why}; events may be missing")),
+            None if has_gaps || !report.problems.is_empty() => {
+                tool::warn(&format!("{path} has gaps, which `ottla replay` lists"));
+            }
+            None => {}
+        }
+        if let Some(run) = foreign {
+            tool::warn(&format!("{path}: a part was {}", replay::foreign(&run.run)));
+        }
+        for run in &report.runs {
+            if let Some((first, last)) = run.span {
+                let span = coverage.entry(run.run.node_id).or_insert((first.0, last.0));
+                *span = (span.0.min(first.0), span.1.max(last.0));
+            }
+        }
+    }
+    Ok(coverage)
+}
+
+fn show(
+    subject: &str,
+    explanation: Explanation,
+    coverage: &Coverage,
+    args: &WhyArgs,
+) -> Result<(), Failure> {
+    let Explanation { events, notes, .. } = explanation;
+    let spans = coverage
+        .iter()
+        .map(|(node, (first, last))| format!("node {node} from {} to {}", iso(*first), iso(*last)));
+    let spans = spans.collect::<Vec<_>>().join(", ");
+    if events.is_empty() {
+        let failure = Failure::new(format!("{subject} is not in the recording of {spans}"));
+        return Err(match notes.is_empty() {
+            true => failure,
+            false => failure.hint(notes.join(" ")),
+        });
+    }
+    let (earlier, shown) = events.split_at(events.len().saturating_sub(args.last));
+    if args.json {
+        let events = shown.iter();
+        let events = events.map(|it| json!({"time": it.at.0, "node": it.node_id, "text": it.text}));
+        return tool::print_json(&json!({"events": Value::from_iter(events), "notes": notes}));
+    }
+    print(&format!("{subject}, as recorded by {spans}"))?;
+    if !earlier.is_empty() {
+        print(&format!(
+            "({}; see --last)",
+            counted(earlier.len(), "earlier event")
+        ))?;
+    }
+    for event in shown {
+        print(&format!("{}  {}", iso(event.at.0), event.text))?;
+    }
+    notes.iter().try_for_each(|note| print(note))
+}

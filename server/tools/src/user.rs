@@ -1,0 +1,180 @@
+//! `ottla user`: lists, creates and deletes SCRAM credentials.
+
+use std::{
+    io::{self, IsTerminal as _},
+    process::ExitCode,
+};
+
+use clap::{Args, Subcommand};
+use ottla_client::{
+    admin::Admin,
+    security::{ScramMechanism, Secret},
+};
+use ottla_core::security::scram::{ITERATIONS_MAX, ITERATIONS_MIN};
+use ottla_io::real::RealIo;
+use rustix::termios::{self, LocalModes, OptionalActions};
+use serde_json::json;
+
+use super::{
+    connection::Cluster,
+    tool::{self, Failure},
+};
+
+/// Manages SCRAM users.
+#[derive(Debug, Args)]
+pub struct UserArgs {
+    #[command(flatten)]
+    cluster: Cluster,
+    #[command(subcommand)]
+    command: UserCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum UserCommand {
+    /// Lists the users and their mechanisms.
+    List {
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Creates a user, or changes the password. Reads the password from standard input.
+    #[command(alias = "update")]
+    Create {
+        /// The user's name, without `User:`.
+        name: String,
+        /// SCRAM-SHA-256 or SCRAM-SHA-512; both by default.
+        #[arg(long, value_parser = mechanism)]
+        mechanism: Option<ScramMechanism>,
+        /// The rounds of the password hash.
+        #[arg(long, default_value_t = ITERATIONS_MIN)]
+        #[arg(value_parser = clap::value_parser!(i32).range(i64::from(ITERATIONS_MIN)..=ITERATIONS_MAX.into()))]
+        iterations: i32,
+        /// The password. Other users of this machine can see a command's arguments.
+        #[arg(long)]
+        password: Option<Secret>,
+    },
+    /// Deletes a user's credentials. The user's ACLs, quotas and open connections remain.
+    Delete {
+        /// The user's name.
+        name: String,
+        /// Delete only this mechanism's credential.
+        #[arg(long, value_parser = mechanism)]
+        mechanism: Option<ScramMechanism>,
+    },
+}
+
+fn mechanism(text: &str) -> Result<ScramMechanism, &'static str> {
+    ScramMechanism::parse(&text.to_uppercase()).ok_or("expected SCRAM-SHA-256 or SCRAM-SHA-512")
+}
+
+/// The given mechanism, or else all.
+fn selected(only: Option<ScramMechanism>) -> impl Iterator<Item = ScramMechanism> {
+    let all = ScramMechanism::ALL.into_iter();
+    all.filter(move |mechanism| only.is_none_or(|only| only == *mechanism))
+}
+
+pub(crate) fn run(args: UserArgs) -> ExitCode {
+    tool::run(|io| async move {
+        let admin = args.cluster.admin(&io).await?;
+        match args.command {
+            UserCommand::List { json } => list(&admin, json).await,
+            UserCommand::Create {
+                name,
+                mechanism,
+                iterations,
+                password,
+            } => {
+                let password = password.map_or_else(read_password, Ok)?;
+                if password.expose().is_empty() {
+                    return Err(Failure::new("the password is empty"));
+                }
+                for mechanism in selected(mechanism) {
+                    let set = admin
+                        .set_password((&name, mechanism), &password, iterations)
+                        .await;
+                    set.map_err(|error| tool::named(&format!("user {name}"), error))?;
+                    tool::print(&format!(
+                        "user {name} has a new {} credential",
+                        mechanism.name()
+                    ))?;
+                }
+                Ok(())
+            }
+            UserCommand::Delete { name, mechanism } => delete(&admin, &name, mechanism).await,
+        }
+    })
+}
+
+async fn list(admin: &Admin<RealIo>, json: bool) -> Result<(), Failure> {
+    let users = admin.list_users().await?.into_iter();
+    if json {
+        let object = |((user, mechanism), iterations): (
+            (ottla_client::Str, ScramMechanism),
+            i32,
+        )| {
+            json!({"name": user.as_str(), "mechanism": mechanism.name(), "iterations": iterations})
+        };
+        return tool::print_json(&users.map(object).collect());
+    }
+    let rows = users.map(|((user, mechanism), iterations)| {
+        vec![
+            user.to_string(),
+            mechanism.name().to_owned(),
+            iterations.to_string(),
+        ]
+    });
+    tool::print_table(
+        &["USER", "MECHANISM", "ITERATIONS"],
+        &rows.collect::<Vec<_>>(),
+    )
+}
+
+async fn delete(
+    admin: &Admin<RealIo>,
+    name: &str,
+    only: Option<ScramMechanism>,
+) -> Result<(), Failure> {
+    use ottla_client::{ErrorCode, admin::AdminError};
+    let mut exists = false;
+    for mechanism in selected(only) {
+        match admin.delete_password(name, mechanism).await {
+            Ok(()) => {
+                exists = true;
+                tool::print(&format!(
+                    "the {} credential of {name} is deleted",
+                    mechanism.name()
+                ))?;
+            }
+            Err(AdminError::Broker(error)) if error.code == ErrorCode::ResourceNotFound => {}
+            Err(error) => return Err(tool::named(&format!("user {name}"), error)),
+        }
+    }
+    let missing = Failure::new(format!("user {name} has no such credential"));
+    exists
+        .then_some(())
+        .ok_or(missing.hint("`ottla user list` shows the users"))
+}
+
+/// Reads one line. A terminal does not echo it.
+fn read_password() -> Result<Secret, Failure> {
+    let stdin = io::stdin();
+    let echoing = termios::tcgetattr(&stdin)
+        .ok()
+        .filter(|_| stdin.is_terminal());
+    if let Some(mut silent) = echoing.clone() {
+        silent.local_modes.remove(LocalModes::ECHO);
+        silent.local_modes.insert(LocalModes::ECHONL);
+        termios::tcsetattr(&stdin, OptionalActions::Now, &silent).map_err(io::Error::from)?;
+        eprint!("Password: ");
+    }
+    let mut line = String::new();
+    let read = stdin.read_line(&mut line);
+    if let Some(echoing) = echoing {
+        termios::tcsetattr(&stdin, OptionalActions::Now, &echoing).map_err(io::Error::from)?;
+    }
+    read?;
+    Ok(line
+        .trim_start_matches('\u{feff}')
+        .trim_end_matches(['\r', '\n'])
+        .into())
+}
