@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{
     Acks, Answer, AppendError, AppendOptions, Appended, Condition, Marker, Origin, Output,
-    Partition, Ticket, Unwritten, transactional::Unverified,
+    Partition, Ticket, transactional::Unverified,
 };
 use crate::{batch::Batches, log::Append, time::Now};
 
@@ -23,7 +23,7 @@ pub(super) enum Records {
 }
 
 impl Records {
-    fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         match self {
             Self::Raw(bytes) => bytes.len(),
             Self::Validated(batch) => batch.bytes().len(),
@@ -64,27 +64,26 @@ impl Partition {
             out.push(Output::Reply { to: from, answer });
             return;
         }
-        // An append that exceeds the limit by itself proceeds once nothing else is unwritten.
-        let over_limit = self.unwritten_bytes > 0
-            && self.unwritten_bytes + records.len() > self.config.unwritten_bytes_max;
-        if self.condition == Condition::Online && (over_limit || !self.parked.is_empty()) {
-            self.parked.push_back((from, records, options));
+        let must_wait = Some(records.len()) > self.room() || self.waiters.has_parked();
+        if self.condition == Condition::Online && must_wait {
+            self.waiters.park((from, records, options));
             return;
         }
         self.append_and_reply(now, from, records, options, out);
     }
 
+    /// The size of the largest append that may proceed, if any may. One that exceeds the limit by
+    /// itself proceeds once nothing else is unwritten.
+    fn room(&self) -> Option<usize> {
+        match self.durability.unwritten_bytes() {
+            0 => Some(usize::MAX),
+            unwritten => self.config.unwritten_bytes_max.checked_sub(unwritten),
+        }
+    }
+
     /// Processes queued appends while they fit under the unwritten-bytes limit.
     pub(super) fn unpark(&mut self, now: Now, out: &mut Vec<Output>) {
-        while let Some((_, records, _)) = self.parked.front() {
-            if self.unwritten_bytes > 0
-                && self.unwritten_bytes + records.len() > self.config.unwritten_bytes_max
-            {
-                break;
-            }
-            let Some((from, records, options)) = self.parked.pop_front() else {
-                break;
-            };
+        while let Some((from, records, options)) = self.waiters.unpark(self.room()) {
             self.append_and_reply(now, from, records, options, out);
         }
     }
@@ -101,12 +100,7 @@ impl Partition {
             return self.append_or_verify(now, from, (write, options), out);
         }
         match self.try_append(now, records, &options, out) {
-            Err(error) => {
-                out.push(Output::Reply {
-                    to: from,
-                    answer: Answer::Appended(Err(error)),
-                });
-            }
+            Err(error) => out.push(Answer::Appended(Err(error)).to(from)),
             Ok(appended) => self.acknowledge_or_wait(from, options.acks, appended, out),
         }
     }
@@ -147,12 +141,7 @@ impl Partition {
             .append(now.wall, &batches, mode, &mut self.effects)?;
         let log_end = self.log.log_end();
         if let Some(last) = self.push_effects(out) {
-            self.unwritten_bytes += bytes;
-            self.unwritten.push_back(Unwritten {
-                last,
-                log_end,
-                bytes,
-            });
+            self.durability.track_write(last, log_end, bytes);
         }
         Ok(Appended {
             base_offset: result.base_offset,
@@ -201,8 +190,7 @@ impl Partition {
         Ok(())
     }
 
-    /// Replies once the `acks` condition holds. End offsets normally increase, but a duplicate has
-    /// the end offset of the original, so the waiter is inserted in order.
+    /// Replies once the `acks` condition holds.
     fn acknowledge_or_wait(
         &mut self,
         to: Ticket,
@@ -211,44 +199,20 @@ impl Partition {
         out: &mut Vec<Output>,
     ) {
         let end = appended.last_offset + 1;
-        let (is_complete, waiting) = match acks {
-            Acks::None => (true, &mut self.awaiting_write),
-            Acks::Leader => (end <= self.log.written_end(), &mut self.awaiting_write),
-            Acks::All => (
-                end <= self.replication.high_watermark(),
-                &mut self.awaiting_commit,
-            ),
+        let is_complete = match acks {
+            Acks::None => true,
+            Acks::Leader => end <= self.log.written_end(),
+            Acks::All => end <= self.replication.high_watermark(),
         };
         if is_complete {
-            out.push(Output::Reply {
-                to,
-                answer: Answer::Appended(Ok(appended)),
-            });
+            out.push(Answer::Appended(Ok(appended)).to(to));
         } else {
-            let at = waiting.partition_point(|(other, ..)| *other <= end);
-            waiting.insert(at, (end, to, appended));
+            self.waiters.add_append(acks, to, appended);
             // This is a duplicate whose original needed no sync. No write completion will start
             // one, so start it here.
             if acks == Acks::All && end <= self.log.written_end() {
                 self.sync_for_waiter(out);
             }
         }
-    }
-
-    /// Fails every waiting or queued append with `error`.
-    pub(super) fn fail_pending_appends(&mut self, error: AppendError, out: &mut Vec<Output>) {
-        let written = self.awaiting_write.drain(..).map(|(_, ticket, _)| ticket);
-        let uncommitted = self.awaiting_commit.drain(..).map(|(_, ticket, _)| ticket);
-        let parked = self.parked.drain(..).map(|(ticket, ..)| ticket);
-        out.extend(
-            written
-                .chain(uncommitted)
-                .chain(parked)
-                .chain(self.verifications.verifier.drain())
-                .map(|to| Output::Reply {
-                    to,
-                    answer: Answer::Appended(Err(error)),
-                }),
-        );
     }
 }

@@ -2,7 +2,7 @@
 
 use alloc::{boxed::Box, vec::Vec};
 
-use super::{Answer, EffectId, Output, Partition, Ticket, Unwritten};
+use super::{Answer, EffectId, Output, Partition, Ticket};
 use crate::{
     log::{
         Swap,
@@ -56,7 +56,7 @@ impl Partition {
     /// Before the topic's configuration is known, a broker's default policy must not apply. A
     /// missing segment may be put back, and then needs the later tombstones.
     fn cleaning_bounds(&self) -> Option<(i64, i64)> {
-        let upto = self.offsets().last_stable.min(self.synced_end);
+        let upto = self.offsets().last_stable.min(self.durability.synced_end());
         let is_ready = self.is_online() && self.retention_due.is_some() && self.lost.is_none();
         is_ready.then(|| (upto, self.replication.lowest_copy_offset()))
     }
@@ -81,7 +81,7 @@ impl Partition {
     #[must_use]
     pub fn is_roll_overdue(&self, now: Timestamp) -> bool {
         self.cleaning_bounds().is_some()
-            && self.rollback_in_flight.is_none()
+            && !self.durability.is_rolling_back()
             && self.log.is_roll_overdue(now)
     }
 
@@ -101,13 +101,9 @@ impl Partition {
         match input {
             CleanerInput::RollIfOverdue if self.is_roll_overdue(now.wall) => {
                 self.log.seal_active(now.wall, &mut self.effects);
-                let log_end = self.log.log_end();
-                let last = self.push_effects(out);
-                self.unwritten.extend(last.map(|last| Unwritten {
-                    last,
-                    log_end,
-                    bytes: 0,
-                }));
+                if let Some(last) = self.push_effects(out) {
+                    self.durability.track_write(last, self.log.log_end(), 0);
+                }
             }
             CleanerInput::RollIfOverdue => {}
             CleanerInput::Swap { from, swap } => {
@@ -145,8 +141,5 @@ impl Partition {
 }
 
 fn reply(to: Ticket, outcome: SwapOutcome, out: &mut Vec<Output>) {
-    out.push(Output::Reply {
-        to,
-        answer: Answer::Swapped(outcome),
-    });
+    out.push(Answer::Swapped(outcome).to(to));
 }

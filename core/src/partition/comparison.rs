@@ -126,7 +126,7 @@ impl Partition {
                 self.is_keeping_committed =
                     !consent.allows_unclean_elections && consent.unclean_epoch <= Some(epoch);
                 match self.is_keeping_committed {
-                    true => self.back_off(now),
+                    true => self.fetch_loop.back_off(now),
                     false => self.truncate_fully_and_start_at(leader.log_start, out),
                 }
             }

@@ -2,11 +2,8 @@
 
 use alloc::vec::Vec;
 
-use super::{Answer, EffectId, Output, Partition, QueryError, Ticket, Unwritten};
-use crate::{
-    log::Effect,
-    time::{Duration, Now},
-};
+use super::{Answer, Output, Partition, QueryError, Ticket};
+use crate::time::{Duration, Now};
 
 /// The delay between rounds of segment deletion, which leaves the disk to other work.
 const RETENTION_PAUSE: Duration = Duration::from_millis(100);
@@ -28,25 +25,13 @@ impl Partition {
         if retained.more {
             self.retention_due = Some(now.monotonic.after(RETENTION_PAUSE));
         }
-        self.track_deletions();
+        self.durability.track_deletions(&self.effects);
         let last = self.push_effects(out);
         if let (true, Some(last)) = (retained.rolled, last) {
             self.retention_roll_pending = Some(now.wall);
-            self.unwritten.push_back(Unwritten {
-                last,
-                log_end: self.log.log_end(),
-                bytes: 0,
-            });
+            self.durability.track_write(last, self.log.log_end(), 0);
         }
         self.wake(out);
-    }
-
-    /// Tracks the deletions among the effects that are about to be pushed.
-    pub(super) fn track_deletions(&mut self) {
-        let numbered = (self.next_effect..).map(EffectId).zip(&self.effects);
-        let deletions = numbered.filter(|(_, effect)| matches!(effect, Effect::Delete(_)));
-        self.deleting
-            .extend(deletions.map(|(id, effect)| (id, effect.clone())));
     }
 
     pub(super) fn delete_records(&mut self, from: Ticket, before: i64, out: &mut Vec<Output>) {
@@ -78,10 +63,7 @@ impl Partition {
                 return self.complete_remote_deletions(out);
             }
         };
-        out.push(Output::Reply {
-            to: from,
-            answer: Answer::RecordsDeleted(Err(error)),
-        });
+        out.push(Answer::RecordsDeleted(Err(error)).to(from));
     }
 
     /// `start` is at most the high watermark.
@@ -94,21 +76,8 @@ impl Partition {
                 .advance_log_start(start, high_watermark, &mut self.effects);
             self.push_effects(out);
         }
-        self.awaiting_deletion
-            .push((self.earliest_offset().unwrap_or(start), from));
-        self.complete_delete_records(out);
-    }
-
-    /// Completes each `DeleteRecords` request once no replica that could become leader has the
-    /// records.
-    pub(super) fn complete_delete_records(&mut self, out: &mut Vec<Output>) {
-        let replication = &self.replication;
-        let completed = self
-            .awaiting_deletion
-            .extract_if(.., |(start, _)| replication.all_start_at(*start));
-        out.extend(completed.map(|(start, to)| Output::Reply {
-            to,
-            answer: Answer::RecordsDeleted(Ok(start)),
-        }));
+        let start = self.earliest_offset().unwrap_or(start);
+        self.waiters.add_deletion(from, start);
+        self.waiters.complete_deletions(&self.replication, out);
     }
 }

@@ -16,13 +16,11 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::{Acks, AppendOptions, Condition, EpochEnd, Origin, Output, Partition, append::Records};
+use super::{Acks, AppendOptions, EpochEnd, Origin, Output, Partition, append::Records};
 use crate::{
-    batch,
-    limits::REPLICA_FETCH_BACKOFF,
-    marks,
+    batch, marks,
     replication::{Policy, Role},
-    time::{Instant, Now},
+    time::Now,
 };
 
 /// A follower's Fetch request for one partition.
@@ -69,47 +67,22 @@ pub enum Found {
     Snapshot,
 }
 
-/// The state of the follower's fetch loop.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FetchState {
-    /// This replica is not a follower.
-    NotFollowing,
-    /// The next fetch is sent as soon as the whole log is durable.
-    AwaitingSync,
-    /// This fetch is awaiting its response.
-    InFlight(ReplicaFetch),
-    /// The last response could not be applied. The follower retries at this instant.
-    BackingOff(Instant),
-}
-
 impl Partition {
     /// The fetch that awaits its response. This is the only record of it: [`Output::Fetch`] reports
     /// a change, and the driver reads the fetch here whenever it builds or retries a request.
     #[must_use]
     pub fn pending_fetch(&self) -> Option<ReplicaFetch> {
-        match self.fetch_state {
-            FetchState::InFlight(fetch) if self.is_online() => Some(fetch),
-            _ => None,
-        }
+        self.fetch_loop.in_flight().filter(|_| self.is_online())
     }
 
     /// Starts or restarts the fetch loop.
     pub(super) fn start_following(&mut self, now: Now, out: &mut Vec<Output>) {
         self.rejoin.on_new_leader();
-        self.fetch_state = FetchState::AwaitingSync;
+        self.fetch_loop.restart();
         if self.is_online() {
             self.maybe_sync(now, out);
         }
         self.maybe_fetch(out);
-    }
-
-    /// Stops the fetch loop and cancels the fetch in flight.
-    pub(super) fn stop_following(&mut self, out: &mut Vec<Output>) {
-        if let FetchState::InFlight(_) =
-            core::mem::replace(&mut self.fetch_state, FetchState::NotFollowing)
-        {
-            out.push(Output::Fetch(None));
-        }
     }
 
     /// Sends the next fetch if the whole log is durable.
@@ -120,12 +93,13 @@ impl Partition {
         // Report a changed log start offset promptly. Otherwise the leader would keep redirecting
         // consumers here for offsets that local retention has deleted.
         let start = self.log.log_start();
-        if matches!(self.fetch_state, FetchState::InFlight(fetch) if fetch.log_start != start) {
-            self.fetch_state = FetchState::AwaitingSync;
+        let in_flight = self.fetch_loop.in_flight();
+        if in_flight.is_some_and(|fetch| fetch.log_start != start) {
+            self.fetch_loop.restart();
         }
         let offset = self.log.log_end();
-        let is_durable = self.rollback_in_flight.is_none() && self.durable_end() >= offset;
-        if self.fetch_state != FetchState::AwaitingSync || !is_durable || !self.is_online() {
+        let is_durable = !self.durability.is_rolling_back() && self.durable_end() >= offset;
+        if !self.fetch_loop.awaits_sync() || !is_durable || !self.is_online() {
             return;
         }
         if self.awaits_producer_state() {
@@ -140,23 +114,7 @@ impl Partition {
             log_start: self.log.log_start(),
             high_watermark: self.replication.high_watermark(),
         };
-        self.fetch_state = FetchState::InFlight(fetch);
-        out.push(Output::Fetch(Some(fetch)));
-    }
-
-    /// Delays the next fetch by `REPLICA_FETCH_BACKOFF`.
-    pub(super) fn back_off(&mut self, now: Now) {
-        if self.fetch_state != FetchState::NotFollowing {
-            let due = now.monotonic.after(REPLICA_FETCH_BACKOFF);
-            self.fetch_state = FetchState::BackingOff(due);
-        }
-    }
-
-    pub(super) fn fetch_due(&self) -> Option<Instant> {
-        match self.fetch_state {
-            FetchState::BackingOff(due) => Some(due),
-            _ => None,
-        }
+        self.fetch_loop.send(fetch, out);
     }
 
     pub(super) fn on_fetch_response(
@@ -166,10 +124,10 @@ impl Partition {
         leader: LeaderLog,
         out: &mut Vec<Output>,
     ) {
-        if self.fetch_state != FetchState::InFlight(*to) || self.condition != Condition::Online {
+        if self.pending_fetch() != Some(*to) {
             return;
         }
-        self.fetch_state = FetchState::AwaitingSync;
+        self.fetch_loop.restart();
         self.is_keeping_committed = false;
         if let Some(lost) = self.lost {
             return self.repair(now, lost, &leader, out);
@@ -182,22 +140,19 @@ impl Partition {
         }
         match leader.found {
             Found::Records(records) => {
-                let durable = self.durable_end();
                 let high_watermark = leader.high_watermark;
-                if self
-                    .replication
-                    .on_leader_high_watermark(high_watermark, durable)
-                    .is_some()
-                {
+                let (durable, replication) = (self.durable_end(), &mut self.replication);
+                let advanced = replication.on_leader_high_watermark(high_watermark, durable);
+                if advanced.is_some() {
                     self.on_high_watermark(out);
                 }
                 self.on_leader_log_start(leader.log_start, out);
                 let records = up_to_epoch(&records, to.epoch);
                 // A new leader's high watermark may be below what it has compacted. It compacts
                 // nothing more there until the high watermark advances.
-                let has_passed = records.is_empty() || high_watermark > to.offset;
-                self.copy_epoch
-                    .take_if(|_| self.has_copied_committed && has_passed);
+                if records.is_empty() || high_watermark > to.offset {
+                    self.fetch_loop.maybe_end_copy();
+                }
                 let has_diverged = self.ends_within(&records);
                 // After a reopen, a follower of a tiered topic gets its producer state.
                 let must_reopen = self.swap.is_some() || self.config.remote.is_readable();
@@ -215,7 +170,9 @@ impl Partition {
                     }
                     self.append_as_follower(now, &records, out);
                 }
-                self.has_copied_committed |= self.log.log_end() >= high_watermark;
+                if self.log.log_end() >= high_watermark {
+                    self.fetch_loop.on_high_watermark_reached();
+                }
             }
             Found::Parted(end) => self.on_divergence(now, end, leader.log_start, out),
             Found::OutOfRange { .. } if leader.log_start > to.offset => {
@@ -223,7 +180,7 @@ impl Partition {
             }
             Found::Snapshot => self.truncate_fully_and_start_at(leader.log_start, out),
             Found::OutOfRange { log_end } if self.keeps_committed(log_end, leader.log_start) => {
-                self.back_off(now)
+                self.fetch_loop.back_off(now)
             }
             Found::OutOfRange { log_end } => self.truncate_to(now, log_end, leader.log_start, out),
         }
@@ -245,7 +202,7 @@ impl Partition {
             offset
         };
         match self.keeps_committed(lacking, log_start) {
-            true => self.back_off(now),
+            true => self.fetch_loop.back_off(now),
             false => self.truncate_to(now, offset, log_start, out),
         }
     }
@@ -262,11 +219,8 @@ impl Partition {
     /// In that case it has only records that the same leader still had, and that leader keeps their
     /// tombstones ([`Replication::lowest_copy_offset`](crate::replication::Replication)).
     fn may_have_missed_tombstone(&mut self, fetch: &ReplicaFetch, records: &Bytes) -> bool {
-        if fetch.offset <= fetch.log_start {
-            (self.copy_epoch, self.has_copied_committed) = (Some(fetch.epoch), false);
-        }
-        self.replication.shares_log_start()
-            && self.copy_epoch != Some(fetch.epoch)
+        !self.fetch_loop.track_copy(fetch)
+            && self.replication.shares_log_start()
             && is_compacted(records, fetch.offset)
     }
 
@@ -279,11 +233,11 @@ impl Partition {
         match self.try_append(now, Records::Raw(records.clone()), &options, out) {
             // An empty log may receive a batch that starts below its end offset. That range is not
             // synced yet.
-            Ok(appended) => self.synced_end = self.synced_end.min(appended.base_offset),
+            Ok(appended) => self.durability.mark_unsynced_from(appended.base_offset),
             Err(error) => {
                 let offset = self.log.log_end();
                 tracing::error!(%error, offset, "cannot append the leader's records; retrying the fetch");
-                self.back_off(now);
+                self.fetch_loop.back_off(now);
             }
         }
     }
@@ -314,7 +268,7 @@ impl Partition {
     fn truncate_to(&mut self, now: Now, offset: i64, log_start: i64, out: &mut Vec<Output>) {
         if offset >= self.log.log_end() {
             // Nothing would be truncated, so an immediate retry would repeat the same fetch.
-            self.back_off(now);
+            self.fetch_loop.back_off(now);
             return;
         }
         if offset < self.replication.high_watermark() {
@@ -327,7 +281,7 @@ impl Partition {
                 // truncated log. Such a leader was elected from stale or empty disks. The operator
                 // must decide which data is authoritative.
                 marks::SETTLED_METADATA_CUT.reach();
-                self.back_off(now);
+                self.fetch_loop.back_off(now);
                 return;
             }
         }

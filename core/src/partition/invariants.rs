@@ -3,7 +3,7 @@
 //! The simulator runs them at every step, so none may depend on the size of the log or on the
 //! number of pending requests.
 
-use super::{Condition, FetchState, Offsets, Partition};
+use super::{Condition, Offsets, Partition};
 use crate::replication::Role;
 
 impl Partition {
@@ -14,22 +14,24 @@ impl Partition {
             Condition::Online | Condition::Closing { .. } => {
                 self.assert_offsets();
                 self.assert_replica_offsets();
-                self.assert_pending_appends();
+                self.durability.assert_invariants(&self.log);
+                self.waiters.assert_invariants(
+                    self.log.written_end(),
+                    self.replication.high_watermark(),
+                    self.durability.unwritten_bytes(),
+                );
             }
             // The offsets are unordered here: a follower that restarts at the leader's log start
             // offset sets it before the driver reopens the log.
-            Condition::Offline => self.assert_no_pending_requests(),
+            Condition::Offline => self.waiters.assert_empty(),
             Condition::Closed => {}
         }
     }
 
     fn assert_role(&self) {
         let (role, replicas) = (self.replication.role(), self.replication.replicas());
-        assert!(
-            matches!(role, Role::Follower { .. }) || self.fetch_state == FetchState::NotFollowing,
-            "only a follower may fetch: {role:?}, {:?}",
-            self.fetch_state
-        );
+        self.fetch_loop
+            .assert_invariants(role, self.replication.epoch());
         if !self.replication.is_leader() {
             assert!(replicas.is_empty(), "{role:?} tracks replicas {replicas:?}");
             return;
@@ -69,14 +71,10 @@ impl Partition {
             "expected log start {log_start} <= last stable offset {last_stable} \
              <= high watermark {high_watermark} <= log end {log_end}"
         );
-        // The synced offset may be below the log start offset and the high watermark: the first
-        // batch of an empty follower may start below both.
-        let (recovery_point, synced) = (self.recovery_point(), self.synced_end);
-        let written = self.log.written_end();
+        let (recovery_point, written) = (self.recovery_point(), self.log.written_end());
         assert!(
-            recovery_point <= written && [synced, written, log_end].is_sorted(),
-            "expected recovery point {recovery_point} and synced offset {synced} \
-             <= written offset {written} <= log end {log_end}"
+            recovery_point <= written,
+            "recovery point {recovery_point} is after written offset {written}"
         );
         let active_base = self.log.active_base();
         assert!(
@@ -99,30 +97,5 @@ impl Partition {
                 "{replica:?} is ahead of the leader's log end {log_end}"
             );
         }
-    }
-
-    fn assert_pending_appends(&self) {
-        assert!(
-            !self.unwritten.is_empty() || self.unwritten_bytes == 0,
-            "{} unwritten bytes without an unwritten append",
-            self.unwritten_bytes
-        );
-        let high_watermark = self.replication.high_watermark();
-        if let Some((end, ticket, _)) = self.awaiting_commit.front() {
-            assert!(
-                *end > high_watermark,
-                "{ticket:?} still waits for offset {end} at high watermark {high_watermark}"
-            );
-        }
-    }
-
-    fn assert_no_pending_requests(&self) {
-        let appends = self.awaiting_write.len() + self.awaiting_commit.len() + self.parked.len();
-        let (reads, deletions) = (self.delayed_reads.len(), self.awaiting_deletion.len());
-        assert!(
-            appends + reads + deletions == 0,
-            "an offline partition has {appends} appends, {reads} reads and {deletions} \
-             DeleteRecords requests pending"
-        );
     }
 }

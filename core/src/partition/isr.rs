@@ -188,7 +188,7 @@ impl Partition {
         if self.replication.freeze_high_watermark(frozen).is_some() {
             self.on_high_watermark(out);
         }
-        self.complete_delete_records(out);
+        self.waiters.complete_deletions(&self.replication, out);
     }
 
     /// When the back-off after a rejection ends, or else when the next follower exceeds the lag

@@ -18,10 +18,14 @@ mod comparison;
 mod completion;
 mod config;
 mod deletion;
+mod durability;
 mod error_codes;
+mod fetch_loop;
 mod follower;
 mod invariants;
 mod isr;
+#[doc(hidden)]
+pub mod leadership;
 mod loss;
 pub(crate) mod probe;
 mod query;
@@ -33,35 +37,31 @@ mod tests;
 mod transactional;
 mod types;
 mod verification;
+mod waiters;
 
-use alloc::{
-    boxed::Box,
-    collections::{BTreeMap, VecDeque},
-    vec::Vec,
-};
+use alloc::{boxed::Box, vec::Vec};
 
 use bytes::Bytes;
 
 use cleaning::PendingSwap;
 pub use cleaning::{CleanerInput, SwapOutcome};
 pub use config::{FlushPolicy, PartitionConfig, TopicCompression};
-use follower::FetchState;
 pub use follower::{Found, LeaderLog, ReplicaFetch};
 use isr::Isr;
 pub use isr::{IsrAnswer, IsrChange};
-#[doc(hidden)]
-pub use loss::{LossAlert, LossConsent};
 pub use query::{FetchQuery, Fetched};
 pub use remote::{RemoteInput, RemoteTask};
 pub use transactional::TransactionInput;
 pub use types::{
     Acks, AppendError, AppendOptions, Appended, EffectId, EpochEnd, Isolation, ListedOffset,
-    OffsetSpec, Offsets, ProducerView, Producers, QueryError, Ticket, TopicPartition,
+    OffsetSpec, Offsets, ProducerView, Producers, QueryError, Ticket,
 };
 pub(crate) use verification::Verifier;
 pub use verification::{Claim, Marker, ProducerIdAndEpoch, Verification, VerificationError};
+#[doc(hidden)]
+pub use {crate::log::consent::LossConsent, loss::LossAlert};
 
-pub use crate::batch::Origin;
+pub use crate::{batch::Origin, ids::TopicPartition};
 use crate::{
     log::{Effect, Log, MissingRecords},
     marks,
@@ -251,6 +251,12 @@ pub enum Answer {
     Swapped(SwapOutcome),
 }
 
+impl Answer {
+    fn to(self, to: Ticket) -> Output {
+        Output::Reply { to, answer: self }
+    }
+}
+
 /// The work that the next timer is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimerReason {
@@ -270,10 +276,10 @@ enum Condition {
     Online,
     /// A sync failed, a failed write could not be rolled back, or the log must be truncated.
     Offline,
-    /// A close is in progress. `last` is the final sync, once it has been pushed.
+    /// A close is in progress. `is_final` is set once its last effects have been pushed.
     Closing {
         ticket: Ticket,
-        last: Option<EffectId>,
+        is_final: bool,
     },
     Closed,
 }
@@ -289,51 +295,14 @@ pub struct Partition {
     config: PartitionConfig,
     me: i32,
     condition: Condition,
-    next_effect: u64,
-    /// Appends and rolls with incomplete effects, oldest first.
-    unwritten: VecDeque<Unwritten>,
-    unwritten_bytes: usize,
-    /// The last effect of a rollback that is in progress.
-    rollback_in_flight: Option<EffectId>,
-    /// The group commit sync in flight, and the end offset that it makes durable.
-    sync_in_flight: Option<(EffectId, i64)>,
-    /// `[last pushed, last completed]`, for changes and for syncs.
-    last_change: [EffectId; 2],
-    last_sync: [EffectId; 2],
-    /// Everything below this offset is synced.
-    synced_end: i64,
-    /// In-flight syncs of rolled segments, with the end offsets of those segments.
-    roll_syncs: VecDeque<(EffectId, i64)>,
-    /// The active segment's base offset when effects were last pushed.
-    active_base: i64,
-    /// Incomplete retention deletions. They are reissued after a disk-full failure.
-    deleting: VecDeque<(EffectId, Effect)>,
-    /// The last `SyncDir` and `Replace` pushed. A disk-full failure must not drop these either.
-    last_dir_sync: EffectId,
-    last_replace: EffectId,
-    /// The leader epoch checkpoint must be written with the next records. It was deferred because
-    /// the disk was full or the epoch had no records.
-    epoch_checkpoint_pending: bool,
+    durability: durability::Durability,
+    waiters: waiters::Waiters,
     /// Retention rolled the active segment at this time, and deletes it once the roll is written.
     retention_roll_pending: Option<Timestamp>,
-    oldest_unsynced: Option<Instant>,
-    /// acks=1 appends waiting for their write, ordered by end offset.
-    awaiting_write: VecDeque<(i64, Ticket, Appended)>,
-    /// acks=all appends waiting for the high watermark, ordered by end offset.
-    awaiting_commit: VecDeque<(i64, Ticket, Appended)>,
-    /// Appends queued by `unwritten_bytes_max`.
-    parked: VecDeque<(Ticket, append::Records, AppendOptions)>,
-    delayed_reads: BTreeMap<Ticket, (i64, Isolation)>,
-    /// `DeleteRecords` requests waiting for followers to reach the given log start offset.
-    awaiting_deletion: Vec<(i64, Ticket)>,
     /// `None` until the topic's configuration is known, so that broker defaults never delete the
     /// records of a topic with longer retention.
     retention_due: Option<Instant>,
-    fetch_state: FetchState,
-    /// The leader epoch in which this follower is copying the log from its start.
-    copy_epoch: Option<i32>,
-    /// Whether that copy has reached the leader's high watermark.
-    has_copied_committed: bool,
+    fetch_loop: fetch_loop::FetchLoop,
     rejoin: rejoin::Rejoin,
     /// The records that the log has lost, until they are fetched again or the loss is accepted.
     lost: Option<MissingRecords>,
@@ -347,13 +316,6 @@ pub struct Partition {
     effects: Vec<Effect>,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Unwritten {
-    last: EffectId,
-    log_end: i64,
-    bytes: usize,
-}
-
 impl Partition {
     /// Wraps a newly created or recovered log, which must be fully durable. `high_watermark` is the
     /// checkpointed value. The partition starts without a leader, and retention waits for
@@ -361,36 +323,15 @@ impl Partition {
     #[must_use]
     pub fn open(me: i32, log: Log, config: PartitionConfig, high_watermark: i64) -> Self {
         let high_watermark = high_watermark.clamp(log.log_start(), log.log_end());
-        let none = EffectId(0);
         let mut partition = Self {
             me,
             replication: Replication::new(me, config.policy, -1, high_watermark),
             condition: Condition::Online,
-            next_effect: 1,
-            unwritten: VecDeque::new(),
-            unwritten_bytes: 0,
-            rollback_in_flight: None,
-            sync_in_flight: None,
-            last_change: [none; 2],
-            last_sync: [none; 2],
-            synced_end: log.log_end(),
-            roll_syncs: VecDeque::new(),
-            active_base: log.active_base(),
-            deleting: VecDeque::new(),
-            last_dir_sync: none,
-            last_replace: none,
-            epoch_checkpoint_pending: false,
+            durability: durability::Durability::new(&log),
+            waiters: Default::default(),
             retention_roll_pending: None,
-            oldest_unsynced: None,
-            awaiting_write: VecDeque::new(),
-            awaiting_commit: VecDeque::new(),
-            parked: VecDeque::new(),
-            delayed_reads: BTreeMap::new(),
-            awaiting_deletion: Vec::new(),
             retention_due: None,
-            fetch_state: FetchState::NotFollowing,
-            copy_epoch: None,
-            has_copied_committed: false,
+            fetch_loop: Default::default(),
             rejoin: Default::default(),
             // Snapshots replace the start of the metadata log, and start-up rejects a gap.
             lost: log
@@ -450,9 +391,7 @@ impl Partition {
                 beyond,
                 isolation,
             } => self.wait(from, beyond, isolation, out),
-            Input::Cancel { ticket } => {
-                self.delayed_reads.remove(&ticket);
-            }
+            Input::Cancel { ticket } => self.waiters.cancel_read(ticket),
             Input::Lead {
                 epoch,
                 version,
@@ -467,7 +406,7 @@ impl Partition {
             Input::Detach { epoch } => {
                 let detached = self.replication.detach(epoch);
                 if self.on_non_leader_transition(detached, out) {
-                    self.stop_following(out);
+                    self.fetch_loop.stop(out);
                 }
             }
             Input::LeaderAnswered { to, leader } => self.on_fetch_response(now, &to, leader, out),
@@ -487,7 +426,7 @@ impl Partition {
                 self.replication
                     .on_replica_fetch(replica, log_start, broker_epoch, sent_after);
                 self.replication.on_copy_progress(replica, durable_end);
-                self.complete_delete_records(out);
+                self.waiters.complete_deletions(&self.replication, out);
                 let log_end = self.log.log_end();
                 if self
                     .replication
@@ -516,7 +455,8 @@ impl Partition {
         }
         let retention = self.retention_due.map(|at| (at, TimerReason::Retention));
         let flush = self.flush_due().map(|at| (at, TimerReason::Flush));
-        let fetch = self.fetch_due().map(|at| (at, TimerReason::Fetch));
+        let retry = self.fetch_loop.retry_due();
+        let fetch = retry.map(|at| (at, TimerReason::Fetch));
         let isr = self.isr_due().map(|at| (at, TimerReason::Replicas));
         [retention, flush, fetch, isr]
             .into_iter()
@@ -531,7 +471,7 @@ impl Partition {
         if self.log.is_empty() {
             0
         } else {
-            self.synced_end
+            self.durability.synced_end()
         }
     }
 
@@ -539,7 +479,7 @@ impl Partition {
     /// need not read below it, provided that it knows the recovery point.
     #[must_use]
     pub fn recovery_anchor(&self) -> Option<i64> {
-        self.log.newest_snapshot(self.synced_end)
+        self.log.newest_snapshot(self.durability.synced_end())
     }
 
     /// The local log, including appends that are not written yet.
@@ -594,7 +534,7 @@ impl Partition {
             tracing::warn!(%error, "ignoring an invalid leadership change");
             return self.enforce_min_isr(out);
         }
-        self.stop_following(out);
+        self.fetch_loop.stop(out);
         self.is_keeping_committed = false;
         let replicas = self.replication.replicas().iter();
         let members = replicas
@@ -602,12 +542,12 @@ impl Partition {
             .map(|replica| replica.id);
         self.isr = Isr::new(version, members.collect());
         self.enforce_min_isr(out);
-        if was != (epoch, true) && self.is_online() {
+        if was != (epoch, true) && self.is_online() && self.log.assign_epoch(epoch) {
             // Checkpoint the epoch with its first records. An epoch without records is not needed,
             // and a broker that starts with ten thousand partitions avoids writing a file for each.
-            self.epoch_checkpoint_pending |= self.log.assign_epoch(epoch);
+            self.durability.defer_epoch_checkpoint();
         }
-        self.complete_delete_records(out);
+        self.waiters.complete_deletions(&self.replication, out);
         self.on_high_watermark(out);
     }
 
@@ -623,9 +563,19 @@ impl Partition {
         }
         self.remote.manifest = None;
         let leader_epoch = self.replication.epoch();
-        self.fail_pending_appends(AppendError::NotLeader { leader_epoch }, out);
-        self.wake_all(Err(QueryError::NotLeader { leader_epoch }), out);
+        let error = QueryError::NotLeader { leader_epoch };
+        self.fail_pending(AppendError::NotLeader { leader_epoch }, error, out);
         true
+    }
+
+    /// Fails every pending append with `append`, and every other request with `query`.
+    fn fail_pending(&mut self, append: AppendError, query: QueryError, out: &mut Vec<Output>) {
+        self.waiters.fail_appends(i64::MIN, append, out);
+        let unverified = self.verifications.verifier.drain();
+        out.extend(unverified.map(|to| Answer::Appended(Err(append)).to(to)));
+        self.waiters.fail_queries(query, out);
+        let remote = self.remote.deletions.drain(..);
+        out.extend(remote.map(|(_, to)| Answer::RecordsDeleted(Err(query)).to(to)));
     }
 
     fn configure(&mut self, now: Now, config: PartitionConfig, out: &mut Vec<Output>) {
@@ -655,8 +605,9 @@ impl Partition {
             marks::SYNC_IN_ROUND.reach();
             self.sync(out);
         }
-        if self.fetch_due().is_some_and(|due| due <= now.monotonic) {
-            self.fetch_state = FetchState::AwaitingSync;
+        let retry = self.fetch_loop.retry_due();
+        if retry.is_some_and(|due| due <= now.monotonic) {
+            self.fetch_loop.restart();
             self.maybe_fetch(out);
         }
         if self.isr_due().is_some_and(|due| due <= now.monotonic) {
@@ -683,44 +634,16 @@ impl Partition {
                 return;
             }
         }
-        self.stop_following(out);
+        self.fetch_loop.stop(out);
         self.condition = Condition::Closing {
             ticket: from,
-            last: None,
+            is_final: false,
         };
         self.finish_closing(out);
     }
 
-    /// Assigns ids to the collected effects and pushes them. Returns the id of the last change.
+    /// Pushes the collected effects. Returns the id of the last change.
     fn push_effects(&mut self, out: &mut Vec<Output>) -> Option<EffectId> {
-        let writes = |effect: &Effect| matches!(effect, Effect::Write { .. });
-        if self.epoch_checkpoint_pending && self.effects.iter().any(writes) {
-            self.epoch_checkpoint_pending = false;
-            self.effects.push(self.log.epochs_effect());
-        }
-        let mut last = None;
-        for effect in self.effects.drain(..) {
-            let id = EffectId(self.next_effect);
-            self.next_effect += 1;
-            match effect {
-                Effect::Sync(_) => self.last_sync[0] = id,
-                Effect::SyncDir => (self.last_sync[0], self.last_dir_sync) = (id, id),
-                _ => {
-                    self.last_change[0] = id;
-                    last = Some(id);
-                }
-            }
-            if matches!(effect, Effect::Replace { .. }) {
-                self.last_replace = id;
-            }
-            out.push(Output::Effect { id, effect });
-        }
-        let active = self.log.active_base();
-        if active > self.active_base {
-            // A roll syncs the old segment.
-            self.roll_syncs.push_back((self.last_sync[0], active));
-        }
-        self.active_base = active;
-        last
+        self.durability.push(&self.log, &mut self.effects, out)
     }
 }

@@ -7,7 +7,7 @@ use super::{
     QueryError, Ticket,
 };
 use crate::{
-    log::{AbortedPlan, OffsetOutOfRange, ReadPlan, remote::RemoteRead},
+    log::{AbortedPlan, Log, OffsetOutOfRange, ReadPlan, remote::RemoteRead},
     time::Instant,
 };
 
@@ -66,12 +66,12 @@ impl Partition {
     /// The end offset visible at `isolation`. Unwritten records are never visible.
     #[must_use]
     pub fn end_for(&self, isolation: Isolation) -> i64 {
-        self.end_at(&self.offsets(), isolation)
+        Self::end_at(&self.log, &self.offsets(), isolation)
     }
 
-    fn end_at(&self, offsets: &Offsets, isolation: Isolation) -> i64 {
+    fn end_at(log: &Log, offsets: &Offsets, isolation: Isolation) -> i64 {
         match isolation {
-            Isolation::LogEnd => self.log.written_end(),
+            Isolation::LogEnd => log.written_end(),
             Isolation::Settled | Isolation::ReadUncommitted => offsets.high_watermark,
             Isolation::ReadCommitted => offsets.last_stable,
         }
@@ -87,7 +87,7 @@ impl Partition {
             self.check_readable(query.current_leader_epoch)?;
         }
         let mut offsets = self.offsets();
-        let upto = self.end_at(&offsets, query.isolation);
+        let upto = Self::end_at(&self.log, &offsets, query.isolation);
         if query.isolation.needs_leader() {
             let reported = self.replication.reported_high_watermark();
             if reported > offsets.high_watermark {
@@ -338,12 +338,9 @@ impl Partition {
         // If the offset is out of range, the caller's next fetch returns the error.
         let moved = self.end_for(isolation) > beyond || self.log.log_start() > beyond;
         if result.is_err() || moved {
-            out.push(Output::Reply {
-                to: from,
-                answer: Answer::Ready(result),
-            });
+            out.push(Answer::Ready(result).to(from));
         } else {
-            self.delayed_reads.insert(from, (beyond, isolation));
+            self.waiters.add_read(from, beyond, isolation);
             if isolation.needs_leader() {
                 self.sync_for_waiter(out);
             }
@@ -352,47 +349,11 @@ impl Partition {
 
     /// Completes the delayed reads that now have records.
     pub(super) fn wake(&mut self, out: &mut Vec<Output>) {
-        if self.delayed_reads.is_empty() {
-            return;
+        if self.waiters.has_reads() {
+            let offsets = self.offsets();
+            let end = |level| Self::end_at(&self.log, &offsets, level).max(offsets.log_start);
+            self.waiters.wake_reads(end, out);
         }
-        let ends = [
-            Isolation::LogEnd,
-            Isolation::Settled,
-            Isolation::ReadUncommitted,
-            Isolation::ReadCommitted,
-        ]
-        .map(|isolation| (isolation, self.end_for(isolation)));
-        let log_start = self.log.log_start();
-        self.delayed_reads.retain(|&to, &mut (beyond, isolation)| {
-            let end = ends
-                .iter()
-                .find(|(of, _)| *of == isolation)
-                .map_or(0, |(_, end)| *end);
-            let ready = end > beyond || log_start > beyond;
-            if ready {
-                out.push(Output::Reply {
-                    to,
-                    answer: Answer::Ready(Ok(())),
-                });
-            }
-            !ready
-        });
-    }
-
-    /// Completes all delayed reads and pending `DeleteRecords` requests with `answer`. A fetcher
-    /// learns the cause from its next fetch.
-    pub(super) fn wake_all(&mut self, answer: Result<(), QueryError>, out: &mut Vec<Output>) {
-        let delayed_reads = core::mem::take(&mut self.delayed_reads);
-        out.extend(delayed_reads.into_keys().map(|to| Output::Reply {
-            to,
-            answer: Answer::Ready(answer),
-        }));
-        let mut deleted = core::mem::take(&mut self.awaiting_deletion);
-        deleted.append(&mut self.remote.deletions);
-        out.extend(deleted.into_iter().map(|(start, to)| Output::Reply {
-            to,
-            answer: Answer::RecordsDeleted(answer.map(|()| start)),
-        }));
     }
 }
 

@@ -162,7 +162,7 @@ impl Partition {
             period: self.config.remote.period,
             consent: self.config.consent,
             high_watermark: offsets.high_watermark,
-            stable_end: offsets.last_stable.min(self.synced_end),
+            stable_end: offsets.last_stable.min(self.durability.synced_end()),
             delete_before: deletions.map(|it| it.0).max().unwrap_or(0),
         })
     }

@@ -187,10 +187,7 @@ impl Partition {
                     }
                     let lowest = rejected.entry(write.claim.producer).or_insert(i32::MAX);
                     *lowest = write.header.base_sequence.min(*lowest);
-                    out.push(Output::Reply {
-                        to: from,
-                        answer: Answer::Appended(Err(error)),
-                    });
+                    out.push(Answer::Appended(Err(error)).to(from));
                 }
             }
         }

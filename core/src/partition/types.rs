@@ -1,7 +1,6 @@
 //! Request, response and error types of a partition, independent of its file layout.
 
-use alloc::{sync::Arc, vec::Vec};
-use core::fmt;
+use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
@@ -15,31 +14,6 @@ use crate::{
 /// waiting future.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Ticket(pub u64);
-
-/// Identifies a partition. Displayed as `topic-partition`.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct TopicPartition {
-    /// The topic name.
-    pub topic: Arc<str>,
-    /// The partition index.
-    pub partition: i32,
-}
-
-impl TopicPartition {
-    /// Identifies partition `partition` of `topic`.
-    pub fn new(topic: impl Into<Arc<str>>, partition: i32) -> Self {
-        Self {
-            topic: topic.into(),
-            partition,
-        }
-    }
-}
-
-impl fmt::Display for TopicPartition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.topic, self.partition)
-    }
-}
 
 /// When an append is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -302,7 +276,7 @@ pub enum AppendError {
 }
 
 /// Identifies an effect when the driver reports its completion. Ids increase in push order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EffectId(pub u64);
 
 /// The parameters of an append.

@@ -355,6 +355,9 @@ pub(crate) fn encode<M: Message>(
         ..Default::default()
     };
     let mut encoder = Encoder::framed();
+    if api == ApiKey::Fetch {
+        encoder.leave_gaps(context.connection.client.files.gaps());
+    }
     // Records have their own budget.
     if !matches!(api, ApiKey::Fetch | ApiKey::ShareFetch) {
         encoder.limit_copies(ottla_core::limits::RESPONSE_COPIED_BYTES_MAX);

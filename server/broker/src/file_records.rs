@@ -1,12 +1,11 @@
 //! Records that a Fetch response sends from their file (docs/adr/0025).
 //!
-//! The message types hold records as `Bytes`. For records that stay in a file, the handler puts a
-//! placeholder of the same length into the response, so that limits, quotas and the encoder work
-//! as for any other. The encoder passes it on without reading it. The connection recognizes it by
-//! its address, and sends the file's bytes in its place.
+//! The message types hold records as `Bytes`, so the handler leaves that field empty and adds the
+//! records to the connection's [`PendingFiles`]. The encoder leaves a [`Gap`] of their length, and
+//! the connection fills it from the file.
 
 use std::{
-    cell::UnsafeCell,
+    collections::VecDeque,
     fmt, io,
     sync::{
         Mutex, MutexGuard, PoisonError,
@@ -14,8 +13,10 @@ use std::{
     },
 };
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use ottla_io::range::FileRange;
+use ottla_wire::codec::Gap;
+use tokio::sync::OwnedSemaphorePermit;
 
 /// The most bytes of one partition that are sent from a file: 16 times a consumer's default limit.
 pub(crate) const FILE_RECORDS_BYTES_MAX: usize = 16 << 20;
@@ -23,27 +24,34 @@ pub(crate) const FILE_RECORDS_BYTES_MAX: usize = 16 << 20;
 /// The most file ranges in a response. Each keeps its file open until it is sent.
 const FILE_RECORDS_PER_RESPONSE_MAX: usize = 64;
 
-/// Address space for placeholders. The cell keeps it out of the executable, and it takes no memory
-/// because nothing accesses it.
-struct Placeholders(UnsafeCell<[u8; FILE_RECORDS_BYTES_MAX + FILE_RECORDS_PER_RESPONSE_MAX]>);
-
-// SAFETY: nothing writes to the cell.
-unsafe impl Sync for Placeholders {}
-
-fn placeholders() -> &'static [u8] {
-    static PLACEHOLDERS: Placeholders = Placeholders(UnsafeCell::new([0; _]));
-    // SAFETY: nothing writes to the cell.
-    unsafe { &*PLACEHOLDERS.0.get() }
+/// A part of a response.
+pub(crate) enum Piece {
+    Memory(Bytes),
+    File(Box<FileRecords>),
 }
 
-/// Whether `records` stand for bytes in a file, and must not be read.
-pub(crate) fn is_placeholder(records: &[u8]) -> bool {
-    placeholders().as_ptr_range().contains(&records.as_ptr())
+impl Piece {
+    pub(crate) fn len(&self) -> usize {
+        match self {
+            Self::Memory(bytes) => bytes.len(),
+            Self::File(file) => file.range.len(),
+        }
+    }
+
+    /// Drops the first `count` bytes.
+    pub(crate) fn advance(&mut self, count: usize) {
+        match self {
+            Self::Memory(bytes) => bytes.advance(count),
+            Self::File(file) => file.range.advance(count),
+        }
+    }
 }
 
 /// Committed batches in a log file.
 pub(crate) struct FileRecords {
     pub(crate) range: FileRange,
+    /// They count as response memory until they are sent.
+    pub(crate) memory: Option<OwnedSemaphorePermit>,
     is_intact: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
@@ -55,6 +63,7 @@ impl FileRecords {
     ) -> Self {
         Self {
             range,
+            memory: None,
             is_intact: Box::new(is_intact),
         }
     }
@@ -81,40 +90,42 @@ impl fmt::Debug for FileRecords {
 #[derive(Debug, Default)]
 pub(crate) struct PendingFiles {
     is_enabled: AtomicBool,
-    records: Mutex<Vec<Option<FileRecords>>>,
+    records: Mutex<VecDeque<(Gap, Box<FileRecords>)>>,
 }
 
 impl PendingFiles {
-    /// Declares that the connection replaces placeholders.
+    /// Declares that the connection fills gaps.
     pub(crate) fn enable(&self) {
         self.is_enabled.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the handler may call [`PendingFiles::add`].
-    pub(crate) fn accepts_more(&self) -> bool {
-        self.is_enabled.load(Ordering::Relaxed) && self.lock().len() < FILE_RECORDS_PER_RESPONSE_MAX
+    /// How many file records a response may have.
+    pub(crate) fn capacity(&self) -> usize {
+        usize::from(self.is_enabled.load(Ordering::Relaxed)) * FILE_RECORDS_PER_RESPONSE_MAX
     }
 
-    /// Adds `records` to the response, and returns their placeholder.
-    pub(crate) fn add(&self, records: FileRecords) -> Bytes {
-        let mut pending = self.lock();
-        let placeholder = &placeholders()[pending.len()..][..records.range.len()];
-        pending.push(Some(records));
-        Bytes::from_static(placeholder)
+    /// Adds the contents of a byte field, after those of all earlier ones.
+    pub(crate) fn add(&self, field: usize, records: Box<FileRecords>) {
+        let len = records.range.len();
+        self.lock().push_back((Gap { field, len }, records));
     }
 
-    /// Takes the records that `piece` stands for, if it is a placeholder.
-    pub(crate) fn take(&self, piece: &[u8]) -> Option<FileRecords> {
-        let index = (piece.as_ptr().addr()).wrapping_sub(placeholders().as_ptr().addr());
-        (index < FILE_RECORDS_PER_RESPONSE_MAX).then(|| self.lock().get_mut(index)?.take())?
+    /// The total size of the records.
+    pub(crate) fn bytes(&self) -> usize {
+        self.lock().iter().map(|(gap, _)| gap.len).sum()
     }
 
-    /// Drops the records whose placeholders the response omits, as a throttled one does.
-    pub(crate) fn clear(&self) {
-        self.lock().clear();
+    pub(crate) fn gaps(&self) -> Vec<Gap> {
+        self.lock().iter().map(|(gap, _)| *gap).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Option<FileRecords>>> {
+    /// Takes the records for the response's next gap.
+    pub(crate) fn fill_gap(&self) -> Piece {
+        let (_, records) = self.lock().pop_front().expect("each gap has its records");
+        Piece::File(records)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<(Gap, Box<FileRecords>)>> {
         self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

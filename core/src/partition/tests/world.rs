@@ -1,7 +1,7 @@
 //! Test fixture: a disk with a page cache, and a driver for one partition.
 
 use alloc::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     format,
     string::ToString,
     vec,

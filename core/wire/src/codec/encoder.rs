@@ -80,11 +80,24 @@ pub(crate) fn lacks(field: &'static str, version: i16) -> EncodeError {
 #[derive(Debug, Default)]
 pub struct Encoder {
     buffer: BytesMut,
-    /// Shared slices, each with its insertion position in `buffer`, in order.
+    /// Shared slices, each with its insertion position in `buffer`, in order. A gap is empty.
     shared: Vec<(usize, Bytes)>,
     shared_len: usize,
     framed: bool,
     copied_max: Option<usize>,
+    /// The gaps that are still to come, last first, and the byte fields written so far.
+    gaps: Vec<Gap>,
+    byte_fields: usize,
+}
+
+/// A byte field whose contents the sender supplies, instead of the message.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct Gap {
+    /// The number of non-null byte fields before it.
+    pub field: usize,
+    /// The size of its contents.
+    pub len: usize,
 }
 
 /// The start of a tagged field's value, where its length is inserted afterwards.
@@ -130,6 +143,27 @@ impl Encoder {
         self.copied_max = Some(bytes);
     }
 
+    /// Writes only the lengths of these fields, which must be in order. The result must be read
+    /// with [`Pieces::with_gaps`].
+    #[doc(hidden)]
+    pub fn leave_gaps(&mut self, mut gaps: Vec<Gap>) {
+        gaps.reverse();
+        (self.gaps, self.byte_fields) = (gaps, 0);
+    }
+
+    /// Counts a byte field, and writes it if it is a gap.
+    #[cold]
+    fn try_gap(&mut self, flex: bool, at: &'static str) -> Result<bool, EncodeError> {
+        let gap = self.gaps.pop_if(|gap| gap.field == self.byte_fields);
+        self.byte_fields += 1;
+        if let Some(Gap { len, .. }) = gap {
+            self.length(flex, false, len, at)?;
+            self.shared_len += len;
+            self.shared.push((self.buffer.len(), Bytes::new()));
+        }
+        Ok(gap.is_some())
+    }
+
     /// Number of bytes written, including shared slices.
     pub fn len(&self) -> usize {
         self.buffer.len() + self.shared_len
@@ -142,6 +176,7 @@ impl Encoder {
 
     /// Fills in the length prefix, if any, and splits the buffer around the shared slices.
     pub fn finish(mut self) -> Pieces {
+        debug_assert!(self.gaps.is_empty(), "the message lacks {:?}", self.gaps);
         let len = self.len();
         if self.framed {
             // Like each of its fields, a frame is shorter than 2^31 bytes. The server's limit is
@@ -328,6 +363,9 @@ impl Encoder {
         bytes: &Bytes,
         at: &'static str,
     ) -> Result<(), EncodeError> {
+        if !self.gaps.is_empty() && self.try_gap(flex, at)? {
+            return Ok(());
+        }
         self.length(flex, false, bytes.len(), at)?;
         self.put_bytes(bytes);
         Ok(())
@@ -392,6 +430,12 @@ impl Pieces {
     /// Iterates over the pieces in order. No piece is empty.
     pub fn iter(&self) -> core::slice::Iter<'_, Bytes> {
         self.pieces.iter()
+    }
+
+    /// The pieces in order, with `None` for each gap of [`Encoder::leave_gaps`].
+    #[doc(hidden)]
+    pub fn with_gaps(self) -> impl Iterator<Item = Option<Bytes>> {
+        self.into_iter().map(|it| (!it.is_empty()).then_some(it))
     }
 
     /// Appends a piece, unless it is empty.

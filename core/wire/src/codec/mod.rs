@@ -16,7 +16,7 @@ pub use array::{Element, Struct};
 pub use decoder::{
     ALLOCATION_FACTOR, ALLOCATION_FLOOR, DecodeError, Decoder, NAME_BYTES_PER_ENTRY,
 };
-pub use encoder::{EncodeError, Encoder, Pieces, SHARE_FROM};
+pub use encoder::{EncodeError, Encoder, Gap, Pieces, SHARE_FROM};
 pub use message::{ApiRequest, ApiResponse, Message};
 pub use tagged::RawTaggedField;
 

@@ -1,6 +1,7 @@
 //! Tests that apply to all messages and record batches.
 
 mod differential;
+mod gaps;
 mod interop;
 mod pieces;
 mod records;

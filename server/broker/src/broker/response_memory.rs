@@ -99,7 +99,15 @@ impl ResponsePermit {
         if records.is_empty() {
             return records;
         }
-        let requested = records.len().div_ceil(UNIT);
+        match self.split(records.len()) {
+            Some(_share) => Bytes::from_owner(ChargedRecords { records, _share }),
+            None => records,
+        }
+    }
+
+    /// Takes the part of the permit that covers `bytes`.
+    pub(crate) fn split(&mut self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let requested = bytes.div_ceil(UNIT);
         let missing = requested.saturating_sub(self.permit.num_permits());
         let missing = missing.min(self.pool.available_permits());
         if missing > 0
@@ -109,13 +117,7 @@ impl ResponsePermit {
         }
         // The first batch must be returned even if it exceeds the permit (KIP-74).
         let share = self.permit.num_permits().min(requested);
-        match self.permit.split(share) {
-            Some(share) => Bytes::from_owner(ChargedRecords {
-                records,
-                _share: share,
-            }),
-            None => records,
-        }
+        self.permit.split(share)
     }
 }
 

@@ -11,11 +11,11 @@ use ottla_core::{
     group::{
         Client, GroupError, GroupShard, GroupStatus, Input, ListGroups, OFFSETS_TOPIC, Request,
         Response,
-        modern::{Settings, Topics},
         request::GroupListing,
+        server_assigned::{Settings, Topics},
     },
     metadata::{ConfigResource, MetadataDelta, MetadataImage, ResourceType},
-    partition::{Marker, Verification},
+    partition::{Marker, Verification, leadership::Unconfirmed},
     time::Now,
 };
 use ottla_io::Io;
@@ -224,7 +224,29 @@ impl<I: Io> Groups<I> {
         }
     }
 
-    /// Handles a request on the shard that owns `group_id`.
+    /// Handles a client's request. An OffsetFetch must not return stale offsets, so it needs this
+    /// node's leadership confirmed.
+    pub(crate) async fn handle_confirmed(
+        &self,
+        group_id: &str,
+        client: Client,
+        request: Request,
+        is_leased: impl FnOnce() -> bool,
+    ) -> Response {
+        let Some(shard) = self.shards.of(group_id) else {
+            return request.error_response(GroupError::NotCoordinator);
+        };
+        let not_coordinator = matches!(request, Request::OffsetFetch(_))
+            .then(|| request.error_response(GroupError::NotCoordinator));
+        let response = shard.handle_request(client, request).await;
+        match not_coordinator {
+            Some(error) => shard.confirm(response, is_leased()).await.unwrap_or(error),
+            None => response.allow_stale(),
+        }
+    }
+
+    /// Handles a request on the shard that owns `group_id`. The response of an OffsetFetch may be
+    /// stale unless [`Groups::is_confirmed`] holds afterwards.
     pub async fn handle(&self, group_id: &str, client: Client, request: Request) -> Response {
         match self.shards.of(group_id) {
             Some(shard) => {
@@ -235,7 +257,7 @@ impl<I: Io> Groups<I> {
                 let response = shard.handle_request(client, request).await;
                 not_coordinator
                     .filter(|_| !shard.is_leader())
-                    .unwrap_or(response)
+                    .unwrap_or(response.allow_stale())
             }
             None => request.error_response(GroupError::NotCoordinator),
         }
@@ -245,7 +267,10 @@ impl<I: Io> Groups<I> {
     /// cheap while the broker's lease is valid (`is_leased`).
     pub async fn is_confirmed(&self, group_id: &str, is_leased: bool) -> bool {
         match self.shards.of(group_id) {
-            Some(shard) => shard.is_confirmed(is_leased).await,
+            Some(shard) => shard
+                .confirm(Unconfirmed::new(()), is_leased)
+                .await
+                .is_some(),
             None => false,
         }
     }
@@ -269,6 +294,7 @@ impl<I: Io> Groups<I> {
         match shard
             .handle_request(Client::default(), Request::Marker(marker))
             .await
+            .allow_stale()
         {
             Response::Marker(result) => result,
             _ => Err(GroupError::NotCoordinator),
@@ -286,6 +312,7 @@ impl<I: Io> Groups<I> {
             match shard
                 .handle_request(Client::default(), Request::List(filter.clone()))
                 .await
+                .allow_stale()
             {
                 Response::List(Ok(part)) => groups.extend(part),
                 Response::List(Err(GroupError::CoordinatorLoadInProgress))
@@ -314,7 +341,11 @@ impl<I: Io> Shard<I, GroupHost> {
     /// COORDINATOR_NOT_AVAILABLE, although it may be committed later. An OffsetFetch that waits for
     /// such a write gets COORDINATOR_LOAD_IN_PROGRESS, the only error on which consumers retry it
     /// (KAFKA-17267).
-    pub(super) async fn handle_request(&self, client: Client, request: Request) -> Response {
+    pub(super) async fn handle_request(
+        &self,
+        client: Client,
+        request: Request,
+    ) -> Unconfirmed<Response> {
         let not_coordinator = request.error_response(GroupError::NotCoordinator);
         let timeout_error = match request {
             Request::OffsetFetch(_) => GroupError::CoordinatorLoadInProgress,
@@ -332,12 +363,12 @@ impl<I: Io> Shard<I, GroupHost> {
             .await
         {
             Ok(response) => response,
-            Err(Unanswered::Dropped) => not_coordinator,
+            Err(Unanswered::Dropped) => Unconfirmed::new(not_coordinator),
             Err(Unanswered::TimedOut) => {
                 if let Some((group, generation)) = assignment {
                     self.send(Input::AssignmentLate { group, generation });
                 }
-                timeout_response.unwrap_or(not_coordinator)
+                Unconfirmed::new(timeout_response.unwrap_or(not_coordinator))
             }
         }
     }

@@ -13,12 +13,12 @@ use futures_util::FutureExt;
 use ottla_core::{
     coordinator::{Append, AppendFailure, Coordinator, Input, Output},
     limits::{BATCH_HEADER_BYTES, GROUP_APPEND_BYTES_MAX, GROUP_RELOAD_DELAY},
-    partition::Ticket,
+    partition::{Ticket, leadership::Unconfirmed},
     time::{Instant, Now},
     transaction::delayed::EPOCHS_TO_RETURN,
 };
 use ottla_io::Io;
-use ottla_wire::Uuid;
+use ottla_wire::{ErrorCode, Uuid};
 use tokio::sync::{
     Notify,
     oneshot::{self, error::TryRecvError},
@@ -85,6 +85,15 @@ pub(super) enum Unanswered {
     Dropped,
     /// The request's records may still be committed.
     TimedOut,
+}
+
+impl From<Unanswered> for ErrorCode {
+    fn from(reason: Unanswered) -> Self {
+        match reason {
+            Unanswered::Dropped => Self::NotCoordinator,
+            Unanswered::TimedOut => Self::CoordinatorNotAvailable,
+        }
+    }
 }
 
 /// A handle to the shard of a partition that this node leads. Clones share the state.
@@ -217,11 +226,11 @@ impl<I: Io, H: Host> Shard<I, H> {
         since.is_some_and(|since| io.now().monotonic.since(since) > host.settings().commit_timeout)
     }
 
-    /// Confirms that no other node has become leader of the partition.
-    pub(super) async fn is_confirmed(&self, is_leased: bool) -> bool {
-        let confirmed = self.shared.handle.confirm_leadership(is_leased);
-        // Leadership may have moved since the confirmation.
-        confirmed.await.is_ok() && self.is_leader()
+    /// Releases `response` if no other node has become leader of the partition.
+    pub(super) async fn confirm<T>(&self, response: Unconfirmed<T>, is_leased: bool) -> Option<T> {
+        let (handle, epoch) = (&self.shared.handle, Some(self.leader_epoch()));
+        let proof = handle.check_leadership(is_leased, epoch).await;
+        proof.ok().map(|proof| response.release(proof))
     }
 
     /// Stops the task and fails pending requests.
@@ -252,7 +261,7 @@ impl<I: Io, H: Host> Shard<I, H> {
         &self,
         request: Request<H>,
         has_timeout: bool,
-    ) -> Result<Response<H>, Unanswered> {
+    ) -> Result<Unconfirmed<Response<H>>, Unanswered> {
         let (sender, mut receiver) = oneshot::channel();
         let ticket = {
             let mut state = self.shared.lock();
@@ -276,7 +285,7 @@ impl<I: Io, H: Host> Shard<I, H> {
             Err(TryRecvError::Empty) => receiver.await.ok(),
             response => response.ok(),
         };
-        response.ok_or(Unanswered::Dropped)
+        response.map(Unconfirmed::new).ok_or(Unanswered::Dropped)
     }
 }
 

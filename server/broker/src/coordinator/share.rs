@@ -14,7 +14,7 @@ use ottla_io::Io;
 use ottla_wire::{ErrorCode, Uuid};
 
 use super::{
-    shard::{Host, Report, ShardSettings, Unanswered},
+    shard::{Host, Report, ShardSettings},
     shards::Shards,
 };
 use crate::storage::{Storage, TopicPartition};
@@ -107,12 +107,12 @@ impl<I: Io> ShareStates<I> {
             .of(&key.to_string())
             .ok_or(ErrorCode::NotCoordinator)?;
         let is_write = matches!(operation, Operation::Write(_));
-        match shard.request((key, operation), true).await {
-            Err(Unanswered::TimedOut) => Err(ErrorCode::CoordinatorNotAvailable),
-            Ok(Ok(state)) if is_write => Ok(state),
-            Ok(response) if shard.is_confirmed(is_leased()).await => response,
-            _ => Err(ErrorCode::NotCoordinator),
-        }
+        let response = shard.request((key, operation), true).await?;
+        let response = match response.release_if_committed(|it| is_write && it.is_ok()) {
+            Ok(written) => Some(written),
+            Err(read) => shard.confirm(read, is_leased()).await,
+        };
+        response.ok_or(ErrorCode::NotCoordinator)?
     }
 
     pub(crate) fn shutdown(&self) {

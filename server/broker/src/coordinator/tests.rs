@@ -78,7 +78,8 @@ async fn send(shard: &Shard, request: Request) -> Response {
     loop {
         let response = shard
             .handle_request(Client::default(), request.clone())
-            .await;
+            .await
+            .allow_stale();
         if response != request.error_response(GroupError::CoordinatorLoadInProgress) {
             return response;
         }
@@ -237,7 +238,10 @@ fn oversized_commit_fails_without_affecting_others() {
         assert_eq!(handle.log_end(), 40);
         // The shard is not reloading.
         let again = commit("g0", 6);
-        let response = shard.handle_request(Client::default(), again).await;
+        let response = shard
+            .handle_request(Client::default(), again)
+            .await
+            .allow_stale();
         assert!(
             matches!(response, Response::OffsetCommit(Ok(_))),
             "{response:?}"

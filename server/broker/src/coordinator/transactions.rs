@@ -24,7 +24,7 @@ use ottla_wire::{ErrorCode, Str};
 use tokio::sync::mpsc;
 
 use super::{
-    shard::{Host, Report, ShardSettings, Unanswered},
+    shard::{Host, Report, ShardSettings},
     shards::Shards,
 };
 use crate::{
@@ -144,11 +144,9 @@ impl<I: Io> Transactions<I> {
             return Err(ErrorCode::InvalidRequest);
         }
         let shard = self.shards.of(id).ok_or(ErrorCode::NotCoordinator)?;
-        match shard.request(request, true).await {
-            Err(Unanswered::TimedOut) => Err(ErrorCode::CoordinatorNotAvailable),
-            Ok(response) if shard.is_confirmed(is_leased()).await => response,
-            _ => Err(ErrorCode::NotCoordinator),
-        }
+        let response = shard.request(request, true).await?;
+        let confirmed = shard.confirm(response, is_leased()).await;
+        confirmed.ok_or(ErrorCode::NotCoordinator)?
     }
 
     /// When this node became the coordinator of `id`, if it may have been that before.
@@ -163,7 +161,8 @@ impl<I: Io> Transactions<I> {
     ) -> Result<Vec<(Str, i64, Status)>, ErrorCode> {
         let mut listed = Vec::new();
         for shard in self.shards.all() {
-            match shard.request(Request::List(filter.clone()), false).await {
+            let response = shard.request(Request::List(filter.clone()), false).await;
+            match response.map(|it| it.allow_stale()) {
                 Ok(Ok(Reply::Listed(part))) => listed.extend(part),
                 Ok(Err(code @ ErrorCode::CoordinatorLoadInProgress))
                     if !shard.is_load_stalled() =>

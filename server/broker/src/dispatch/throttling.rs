@@ -3,7 +3,7 @@
 //! Every API that is not exempt counts against `request_percentage`, and some also against another
 //! quota. The longest throttle time goes into the response, and mutes the connection (KIP-219).
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use ottla_core::{
     config::Value,
@@ -18,10 +18,15 @@ use super::{
     limited::Limited,
     screen::{Entries, Verdict, screen},
 };
-use crate::{broker::Broker, context::RequestContext, security::Quotas};
+use crate::{
+    broker::Broker,
+    context::{ConnectionInfo, RequestContext},
+    security::Quotas,
+};
 
 /// The quotas of one request. It exists only while the cluster has quotas.
 pub(super) struct Meter {
+    connection: Arc<ConnectionInfo>,
     limits: ClientLimits,
     throttle: Duration,
     /// The mutations that were charged in advance, by topic name or id.
@@ -47,6 +52,7 @@ impl Meter {
     pub(super) fn of<I: Io>(broker: &Broker<I>, context: &RequestContext) -> Option<Box<Self>> {
         let limits = Quotas::limits(&broker.metadata.cache, context)?;
         Some(Box::new(Self {
+            connection: Arc::clone(&context.connection),
             limits,
             throttle: Duration::ZERO,
             charged: Vec::new(),
@@ -191,8 +197,9 @@ impl Quota<FetchRequest> for Bytes {
         let bytes = partitions
             .flat_map(|it| &it.records)
             .map(|it| it.len())
-            .sum();
-        meter.record_bytes(broker, QuotaKind::Fetch, bytes);
+            .sum::<usize>();
+        let in_files = meter.connection.client.files.bytes();
+        meter.record_bytes(broker, QuotaKind::Fetch, bytes + in_files);
     }
 }
 

@@ -294,9 +294,6 @@ impl<I: Io, S: Stream> Connection<I, S> {
                         .get_or_insert(CloseReason::FailedWithoutResponse);
                 }
             }
-            if api == ApiKey::Fetch {
-                self.info.client.files.clear();
-            }
         }
     }
 

@@ -7,23 +7,16 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use bytes::{Buf, Bytes};
 use ottla_core::limits::WRITE_PIECES_PER_CALL;
 use ottla_io::Stream;
 use ottla_wire::Pieces;
 
-use crate::file_records::{FileRecords, PendingFiles};
+use crate::file_records::{PendingFiles, Piece};
 
 #[derive(Default)]
 pub(super) struct Output {
     pieces: VecDeque<Piece>,
     len: usize,
-}
-
-struct Piece {
-    /// The unsent bytes, or a placeholder of their length.
-    bytes: Bytes,
-    file: Option<Box<FileRecords>>,
 }
 
 impl Output {
@@ -32,13 +25,11 @@ impl Output {
         self.len
     }
 
-    /// Appends a response. `files` has the records of its placeholders.
+    /// Appends a response. `files` has the records for its gaps.
     pub(super) fn push(&mut self, response: Pieces, files: &PendingFiles) {
         self.len += response.len();
-        self.pieces.extend(response.into_iter().map(|bytes| Piece {
-            file: files.take(&bytes).map(Box::new),
-            bytes,
-        }));
+        let piece = |bytes: Option<_>| bytes.map_or_else(|| files.fill_gap(), Piece::Memory);
+        self.pieces.extend(response.with_gaps().map(piece));
     }
 
     /// Sends some of the bytes, of which there must be at least one. Returns how many.
@@ -47,17 +38,17 @@ impl Output {
         stream: &mut impl Stream,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
-        let sent = match self.pieces.front().and_then(|piece| piece.file.as_ref()) {
-            Some(file) => {
+        let sent = match self.pieces.front() {
+            Some(Piece::File(file)) => {
                 file.check()?;
                 ready!(stream.poll_send_range(cx, &file.range))?
             }
-            None => {
+            _ => {
                 let mut slices = [IoSlice::new(&[]); WRITE_PIECES_PER_CALL];
-                let in_memory = self.pieces.iter().take_while(|piece| piece.file.is_none());
                 let mut count = 0;
-                for (slice, piece) in slices.iter_mut().zip(in_memory) {
-                    *slice = IoSlice::new(&piece.bytes);
+                for (slice, piece) in slices.iter_mut().zip(&self.pieces) {
+                    let Piece::Memory(bytes) = piece else { break };
+                    *slice = IoSlice::new(bytes);
                     count += 1;
                 }
                 ready!(Pin::new(stream).poll_write_vectored(cx, &slices[..count]))?
@@ -73,14 +64,10 @@ impl Output {
     fn advance(&mut self, mut count: usize) {
         self.len -= count;
         while let Some(piece) = self.pieces.front_mut() {
-            if piece.bytes.len() > count {
-                piece.bytes.advance(count);
-                if let Some(file) = &mut piece.file {
-                    file.range.advance(count);
-                }
-                return;
+            if piece.len() > count {
+                return piece.advance(count);
             }
-            count -= piece.bytes.len();
+            count -= piece.len();
             self.pieces.pop_front();
         }
     }

@@ -27,6 +27,7 @@ use ottla_core::{
         Acks, Answer, AppendError, AppendOptions, Appended, EpochEnd, FetchQuery, Fetched, Input,
         Isolation, Offsets, Origin, Partition, PartitionConfig, Producers, QueryError, Ticket,
         TopicPartition,
+        leadership::{Confirmed, LeadershipCheck, Verdict},
     },
 };
 use ottla_io::{File, Io, OpenMode};
@@ -34,9 +35,6 @@ use ottla_wire::records::batches_in;
 use tokio::sync::oneshot;
 
 use super::{ReadError, Shared, Uuid, hosted_partition::HostedPartition, remote::RemotePlan};
-
-/// How often a leader checks whether its followers have confirmed its leadership.
-const CONFIRM_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How often a read checks whether a swap has ended. A swap takes a few directory syncs.
 const SWAP_POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
@@ -571,27 +569,32 @@ impl<I: Io> PartitionHandle<I> {
 
     /// Waits until it is certain that no other replica has become leader. A stale leader would
     /// report an end offset below records that the new leader has acknowledged.
-    ///
-    /// While the broker's lease is valid (`is_leased`), only this leader's own pending ISR change
-    /// can move leadership. Otherwise every replica that could be elected must show that it still
-    /// follows.
+    /// `is_leased` says whether the broker's lease is valid.
     pub async fn confirm_leadership(&self, is_leased: bool) -> Result<(), QueryError> {
-        let is_leased = is_leased && !self.is_lease_suspended();
-        let has_pending_isr_change = self.query(|machine| Ok(machine.has_pending_isr_change()));
-        // A partition that is being reopened has no pending ISR change, so its previous state
-        // holds.
-        if is_leased && matches!(has_pending_isr_change, Ok(false) | Err(QueryError::Offline)) {
-            return Ok(());
-        }
+        self.check_leadership(is_leased, None).await.map(|_| ())
+    }
+
+    /// Drives a [`LeadershipCheck`].
+    pub(crate) async fn check_leadership(
+        &self,
+        is_leased: bool,
+        epoch: Option<i32>,
+    ) -> Result<Confirmed, QueryError> {
         let io = &self.hosted.io;
-        let started = io.now().monotonic;
-        while !self.query(|machine| machine.is_leadership_confirmed_since(started))? {
-            if io.now().monotonic >= started.after(LOG_END_SYNC_TIMEOUT) {
-                return Err(QueryError::EndUnknown);
+        let mut now = io.now().monotonic;
+        let mut check = LeadershipCheck::new(now, is_leased && !self.is_lease_suspended(), epoch);
+        loop {
+            let verdict = {
+                let state = self.hosted.state();
+                let offline = || state.replica.offline_error();
+                check.poll(now, state.partition().ok_or_else(offline))?
+            };
+            match verdict {
+                Verdict::Confirmed(proof) => return Ok(proof),
+                Verdict::Retry(after) => io.sleep(after).await,
             }
-            io.sleep(CONFIRM_INTERVAL).await;
+            now = io.now().monotonic;
         }
-        Ok(())
     }
 
     /// Deletes the records below `before` (-1 means the high watermark). Returns the new log start

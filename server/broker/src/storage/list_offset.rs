@@ -11,7 +11,7 @@ use ottla_core::{
         find::{self, TimeAnswer, TimePlan, TimeTarget},
         read::{Damage, Damaged},
     },
-    partition::{Isolation, ListedOffset, OffsetSpec, Partition, QueryError},
+    partition::{Isolation, ListedOffset, OffsetSpec, Partition, QueryError, leadership},
 };
 use ottla_io::{Disk, File, Io, OpenMode};
 use ottla_wire::records::{BatchView, CodecError, streaming::StreamingCodecs};
@@ -37,19 +37,35 @@ enum Lookup {
 }
 
 impl<I: Io> PartitionHandle<I> {
-    /// Looks up an offset. Returns [`ListedOffset::NONE`] if no record matches.
+    /// Looks up an offset. Returns [`ListedOffset::NONE`] if no record matches. The result is
+    /// stale on a deposed leader.
     pub async fn list_offset(
         &self,
         spec: OffsetSpec,
         isolation: Isolation,
         current_leader_epoch: Option<i32>,
     ) -> Result<ListedOffset, ReadError> {
-        self.list_offset_within(spec, isolation, current_leader_epoch, None)
+        self.find_offset(spec, isolation, current_leader_epoch, None)
             .await
     }
 
-    /// The same, with a timeout for tiered storage. Its expiry is the I/O error `TimedOut`.
-    pub(crate) async fn list_offset_within(
+    /// The same for a client, which must not get a stale result. `timeout` is for tiered storage,
+    /// and its expiry is the I/O error `TimedOut`.
+    pub(crate) async fn list_confirmed_offset(
+        &self,
+        spec: OffsetSpec,
+        isolation: Isolation,
+        epoch: Option<i32>,
+        timeout: Option<std::time::Duration>,
+        is_leased: bool,
+    ) -> Result<ListedOffset, ReadError> {
+        if leadership::lookup_needs_check(spec, isolation) {
+            self.check_leadership(is_leased, None).await?;
+        }
+        self.find_offset(spec, isolation, epoch, timeout).await
+    }
+
+    async fn find_offset(
         &self,
         spec: OffsetSpec,
         isolation: Isolation,

@@ -15,9 +15,7 @@ use crate::{broker::Broker, context::RequestContext, security::Access};
 /// Success, in a response's `error_code`.
 pub(super) const NONE: i16 = 0;
 
-/// Sends a request to the group's coordinator. An OffsetFetch must not return stale offsets: if
-/// another broker may have become coordinator, the replicas that could take over must first confirm
-/// this broker's leadership.
+/// Sends a request to the group's coordinator.
 pub(super) async fn call_coordinator<I: Io>(
     broker: &Arc<Broker<I>>,
     context: &RequestContext,
@@ -29,17 +27,11 @@ pub(super) async fn call_coordinator<I: Io>(
         host: Str::from(context.client_host()),
         connected: context.connection.since,
     };
-    let not_coordinator = matches!(request, Request::OffsetFetch(_))
-        .then(|| request.error_response(GroupError::NotCoordinator));
-    let response = broker.groups.handle(group_id, client, request).await;
-    let Some(not_coordinator) = not_coordinator else {
-        return response;
-    };
-    let is_leased = broker.metadata.status.is_leased(broker.io.now().monotonic);
-    match broker.groups.is_confirmed(group_id, is_leased).await {
-        true => response,
-        false => not_coordinator,
-    }
+    let is_leased = || broker.metadata.status.is_leased(broker.io.now().monotonic);
+    broker
+        .groups
+        .handle_confirmed(group_id, client, request, is_leased)
+        .await
 }
 
 pub(super) fn code<T>(result: &Result<T, GroupError>) -> i16 {

@@ -72,14 +72,9 @@ async fn list<I: Io>(
     let spec = spec(requested.timestamp, context.api_version)?;
     let partition = partition_lookup::find(broker, topic, requested.partition_index)?;
     let epoch = (requested.current_leader_epoch >= 0).then_some(requested.current_leader_epoch);
-    let needs_confirmation = isolation.needs_leader() && !spec.is_start();
-    if needs_confirmation {
-        let is_leased = broker.metadata.status.is_leased(broker.io.now().monotonic);
-        let confirmed = partition.confirm_leadership(is_leased).await;
-        confirmed.map_err(|error| errors::of_query(&error))?;
-    }
+    let is_leased = broker.metadata.status.is_leased(broker.io.now().monotonic);
     partition
-        .list_offset_within(spec, isolation, epoch, timeout)
+        .list_confirmed_offset(spec, isolation, epoch, timeout, is_leased)
         .await
         .map_err(|error| match error {
             ReadError::Io(error) if error.kind() == ErrorKind::TimedOut => {

@@ -13,7 +13,6 @@ use super::{
 };
 use crate::{
     broker::Broker,
-    file_records::is_placeholder,
     handlers::{fan_out::fan_out, records::leader_hints},
     storage::Isolation,
 };
@@ -39,7 +38,7 @@ pub(super) async fn handle<I: Io>(fetch: &Fetch<'_, I>) -> FetchResponse {
         }
     }
     let permit = read::wait_and_reserve(broker, &broker.response_memory, limits, &fetches).await;
-    let files = Some(&fetch.context.connection.client.files);
+    let files = fetch.context.connection.client.files.capacity();
     let (max_bytes, reading) = (limits.max_bytes, broker.io.now().monotonic);
     let mut results =
         read::read_all(&fetches, max_bytes, permit, files, PartitionResponse::new).await;
@@ -47,9 +46,7 @@ pub(super) async fn handle<I: Io>(fetch: &Fetch<'_, I>) -> FetchResponse {
     broker.metrics.requests.on_fetch_read(took);
     for (fetch, result) in fetches.iter().zip(&results) {
         // Records that stay in their file were counted when they were located.
-        if let (Ok(partition), Some(records)) = (&fetch.partition, &result.data.records)
-            && !is_placeholder(records)
-        {
+        if let (Ok(partition), Some(records)) = (&fetch.partition, &result.data.records) {
             partition.count_fetched(records);
         }
     }
@@ -92,8 +89,7 @@ fn only_storage_errors(results: &[PartitionResponse]) -> bool {
             .any(|result| result.has_error(ErrorCode::KafkaStorageError))
 }
 
-/// Confirms leadership before reporting `OFFSET_OUT_OF_RANGE` or a diverging epoch. A stale leader
-/// would make the consumer reset to the log start, so it returns `NOT_LEADER_OR_FOLLOWER` instead.
+/// Releases the results that [`PartitionResponse::new`] has withheld, if this node still leads.
 async fn confirm_leader_before_out_of_range<I: Io>(
     broker: &Broker<I>,
     fetches: &[PartitionFetch<I>],
@@ -102,25 +98,21 @@ async fn confirm_leader_before_out_of_range<I: Io>(
     let is_leased = broker.metadata.status.is_leased(broker.io.now().monotonic);
     let mut unconfirmed = Vec::new();
     for (fetch, result) in fetches.iter().zip(results) {
-        let is_out_of_range = result.has_error(ErrorCode::OffsetOutOfRange)
-            || result.data.diverging_epoch.end_offset >= 0;
         if let Ok(partition) = &fetch.partition
-            && is_out_of_range
+            && let Some(withheld) = result.withheld.take()
         {
-            unconfirmed.push((partition, result));
+            unconfirmed.push((partition, result, withheld));
         }
     }
     if unconfirmed.is_empty() {
         return;
     }
-    let confirmed = fan_out(
-        unconfirmed
-            .into_iter()
-            .map(|(partition, result)| async move {
-                if partition.confirm_leadership(is_leased).await.is_err() {
-                    *result = PartitionResponse::error(ErrorCode::NotLeaderOrFollower);
-                }
-            }),
-    );
+    let confirmed = fan_out(unconfirmed.into_iter().map(
+        |(partition, result, withheld)| async move {
+            if let Ok(proof) = partition.check_leadership(is_leased, None).await {
+                *result = *withheld.release(proof);
+            }
+        },
+    ));
     confirmed.await;
 }

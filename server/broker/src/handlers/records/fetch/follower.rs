@@ -35,7 +35,7 @@ pub(super) async fn handle<I: Io>(fetch: &Fetch<'_, I>, replica: Replica) -> Fet
         &fetches,
         limits.max_bytes,
         permit,
-        None,
+        0,
         PartitionResponse::new,
     )
     .await;

@@ -56,7 +56,7 @@ pub(super) async fn handle<I: Io>(fetch: &Fetch<'_, I>, replica: Option<Replica>
         &fetches,
         limits.max_bytes,
         permit,
-        None,
+        0,
         PartitionResponse::new,
     )
     .await;

@@ -29,7 +29,7 @@ use ottla_wire::ErrorCode;
 use crate::{
     broker::{Broker, ResponseMemory, ResponsePermit},
     buggify,
-    file_records::PendingFiles,
+    file_records::Piece,
     handlers::errors,
     storage::{FetchQuery, Isolation, PartitionHandle, ReadError, ReadPlan},
 };
@@ -80,7 +80,7 @@ pub(crate) struct PartitionRead {
     pub(crate) diverging: Option<EpochEnd>,
     /// Whether the fetcher is a follower with a stale high watermark.
     pub(crate) has_stale_high_watermark: bool,
-    pub(crate) records: Bytes,
+    pub(crate) records: Piece,
     /// The aborted transactions among the records, for [`Isolation::ReadCommitted`].
     pub(crate) aborted: Option<Vec<AbortedTxn>>,
 }
@@ -195,14 +195,14 @@ fn estimate_bytes<I: Io>(fetches: &[PartitionFetch<I>], limit: usize) -> usize {
 }
 
 /// Reads the partitions in order until the response has `limit` bytes. Without a permit it returns
-/// no records. With `files` it may return placeholders, which only committed records may have.
+/// no records. The records of up to `files` partitions, which must be committed, stay in files.
 /// `convert` builds the API's result for each partition.
 pub(crate) async fn read_all<I: Io, T>(
     fetches: &[PartitionFetch<I>],
     limit: usize,
     mut permit: Option<ResponsePermit>,
-    files: Option<&PendingFiles>,
-    convert: fn(Delivery, Result<PartitionRead, ErrorCode>) -> T,
+    mut files: usize,
+    convert: fn(&PartitionFetch<I>, Result<PartitionRead, ErrorCode>) -> T,
 ) -> Vec<T> {
     let mut left = permit
         .as_ref()
@@ -211,15 +211,21 @@ pub(crate) async fn read_all<I: Io, T>(
     let mut results = Vec::with_capacity(fetches.len());
     for fetch in fetches {
         let mut result = fetch
-            .read(fetch.max_bytes().min(left), is_empty, files)
+            .read(fetch.max_bytes().min(left), is_empty, files > 0)
             .await;
         if let (Ok(read), Some(permit)) = (&mut result, &mut permit) {
-            read.records = permit.attach(std::mem::take(&mut read.records));
+            match &mut read.records {
+                Piece::Memory(bytes) => *bytes = permit.attach(std::mem::take(bytes)),
+                Piece::File(file) => {
+                    file.memory = permit.split(file.range.len());
+                    files -= 1;
+                }
+            }
         }
         let bytes = result.as_ref().map_or(0, |read| read.records.len());
         left = left.saturating_sub(bytes);
         is_empty &= bytes == 0;
-        results.push(convert(fetch.delivery, result));
+        results.push(convert(fetch, result));
     }
     results
 }
@@ -320,7 +326,7 @@ impl<I: Io> PartitionFetch<I> {
         &self,
         max_bytes: usize,
         at_least_one: bool,
-        files: Option<&PendingFiles>,
+        may_stay_in_file: bool,
     ) -> Result<PartitionRead, ErrorCode> {
         let plan = self.plan(max_bytes, at_least_one)?;
         let partition = self.partition.as_ref().map_err(|code| *code)?;
@@ -337,10 +343,11 @@ impl<I: Io> PartitionFetch<I> {
         };
         let (records, aborted) = match &plan.diverging {
             None if self.gets_records() => {
-                if let Some(files) = files.filter(|files| !plan.is_empty() && files.accepts_more())
+                if may_stay_in_file
+                    && !plan.is_empty()
                     && let Some((records, aborted)) = partition.locate(&plan).await
                 {
-                    (files.add(records), aborted)
+                    (Piece::File(Box::new(records)), aborted)
                 } else {
                     let mut read = partition.read_with_aborted(&plan).await.map_err(code)?;
                     if matches!(
@@ -355,10 +362,10 @@ impl<I: Io> PartitionFetch<I> {
                     if !self.accepts_empty_batch && empty_batches::end_of(&read.0).is_some() {
                         read = Default::default();
                     }
-                    read
+                    (Piece::Memory(read.0), read.1)
                 }
             }
-            _ => (Bytes::new(), Vec::new()),
+            _ => (Piece::Memory(Bytes::new()), Vec::new()),
         };
         let is_read_committed = self.visibility.isolation == Isolation::ReadCommitted;
         let aborted = (is_read_committed && self.gets_records()).then_some(aborted);

@@ -1,7 +1,7 @@
 //! Builds a Fetch response from the results of the read path.
 
 use bytes::Bytes;
-use ottla_core::fetch::PartitionResponseSummary;
+use ottla_core::{fetch::PartitionResponseSummary, partition::leadership::Unconfirmed};
 use ottla_io::Io;
 use ottla_wire::{
     ErrorCode,
@@ -15,19 +15,45 @@ use ottla_wire::{
 
 use super::{
     Fetch,
-    read::{Delivery, PartitionRead},
+    read::{Delivery, PartitionFetch, PartitionRead},
     session,
 };
-use crate::{context::RequestContext, handlers::errors};
+use crate::{
+    context::RequestContext,
+    file_records::{FileRecords, Piece},
+    handlers::errors,
+};
 
 /// One partition of a response, and its summary for the fetch session.
 pub(super) struct PartitionResponse {
     pub(super) data: PartitionData,
     pub(super) summary: PartitionResponseSummary,
+    /// The records, if `data` does not hold them.
+    file: Option<Box<FileRecords>>,
+    /// Replaces this result once leadership is confirmed.
+    pub(super) withheld: Option<Unconfirmed<Box<Self>>>,
 }
 
 impl PartitionResponse {
-    pub(super) fn new(delivery: Delivery, read: Result<PartitionRead, ErrorCode>) -> Self {
+    /// A deposed leader's `OFFSET_OUT_OF_RANGE` or diverging epoch would make a consumer reset its
+    /// position. Such a result is withheld behind `NOT_LEADER_OR_FOLLOWER`.
+    pub(super) fn new<I: Io>(
+        fetch: &PartitionFetch<I>,
+        read: Result<PartitionRead, ErrorCode>,
+    ) -> Self {
+        let result = Self::of_read(fetch.delivery, read);
+        let is_out_of_range = result.has_error(ErrorCode::OffsetOutOfRange)
+            || result.data.diverging_epoch.end_offset >= 0;
+        if is_out_of_range && fetch.visibility.isolation.needs_leader() {
+            return Self {
+                withheld: Some(Unconfirmed::new(Box::new(result))),
+                ..Self::error(ErrorCode::NotLeaderOrFollower)
+            };
+        }
+        result
+    }
+
+    fn of_read(delivery: Delivery, read: Result<PartitionRead, ErrorCode>) -> Self {
         let read = match read {
             Ok(read) => read,
             Err(code) => return Self::error(code),
@@ -40,17 +66,26 @@ impl PartitionResponse {
             notable: read.diverging.is_some() || read.has_stale_high_watermark,
             error: false,
         };
+        let (records, file) = match read.records {
+            Piece::Memory(bytes) => (bytes, None),
+            Piece::File(file) => (Bytes::new(), Some(file)),
+        };
         let mut data = PartitionData {
             high_watermark: read.offsets.high_watermark,
             last_stable_offset: read.offsets.last_stable,
             log_start_offset: read.offsets.log_start,
-            records: Some(read.records),
+            records: Some(records),
             ..Default::default()
         };
         if let Delivery::Redirect(replica) = delivery {
             data.preferred_read_replica = replica;
             summary.notable = true;
-            return Self { data, summary };
+            return Self {
+                data,
+                summary,
+                file,
+                withheld: None,
+            };
         }
         data.aborted_transactions = read.aborted.map(|aborted| {
             let transactions = aborted.into_iter().map(|transaction| AbortedTransaction {
@@ -67,7 +102,12 @@ impl PartitionResponse {
                 ..Default::default()
             };
         }
-        Self { data, summary }
+        Self {
+            data,
+            summary,
+            file,
+            withheld: None,
+        }
     }
 
     pub(super) fn error(code: ErrorCode) -> Self {
@@ -86,7 +126,12 @@ impl PartitionResponse {
             notable: true,
             error: true,
         };
-        Self { data, summary }
+        Self {
+            data,
+            summary,
+            file: None,
+            withheld: None,
+        }
     }
 
     pub(super) fn has_error(&self, code: ErrorCode) -> bool {
@@ -112,7 +157,11 @@ pub(super) fn build<I: Io>(fetch: &Fetch<'_, I>, results: Vec<PartitionResponse>
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();
     let partitions = fetch.session.partitions.iter().zip(results);
     let sent = partitions.enumerate().filter(|(at, _)| finished.sent[*at]);
-    for (at, ((key, _), PartitionResponse { mut data, .. })) in sent {
+    for (field, (at, ((key, _), PartitionResponse { mut data, file, .. }))) in sent.enumerate() {
+        // The records of the partitions are the only byte fields of the message, and never null.
+        if let Some(file) = file {
+            fetch.context.connection.client.files.add(field, file);
+        }
         data.partition_index = key.partition;
         data.error_code = errors::for_fetch_version(fetch.context.api_version, data.error_code);
         match responses.last_mut() {

@@ -1,0 +1,181 @@
+//! The check for a deposed leader, against elections that the leader does not see.
+
+use alloc::{collections::VecDeque, vec};
+
+use proptest::prelude::*;
+
+use super::{
+    super::{
+        leadership::{LeadershipCheck, Verdict},
+        *,
+    },
+    world::World,
+};
+use crate::{limits::LOG_END_SYNC_TIMEOUT, time::Duration};
+
+const TICK: Duration = Duration::from_millis(10);
+
+/// Node 1 leads epoch 0. Node 2 is in the ISR, and node 3 is proposed when it fetches.
+struct Leader {
+    partition: Partition,
+    now: Now,
+}
+
+impl Leader {
+    fn new() -> Self {
+        let World { partition, now, .. } = World::empty(1, FlushPolicy::Synced);
+        let mut leader = Self { partition, now };
+        leader.lead(0);
+        leader
+    }
+
+    fn step(&mut self, input: Input) {
+        self.partition.step(self.now, input, &mut Vec::new());
+    }
+
+    fn lead(&mut self, epoch: i32) {
+        let members = vec![(1, true), (2, true), (3, false)];
+        self.step(Input::Lead {
+            epoch,
+            version: epoch,
+            members,
+        });
+    }
+
+    fn pass(&mut self, time: Duration) -> Instant {
+        self.now.monotonic = self.now.monotonic.after(time);
+        self.now.monotonic
+    }
+
+    fn on_fetch(&mut self, replica: i32, sent_after: Instant) {
+        self.step(Input::ReplicaFetched {
+            replica,
+            durable_end: 0,
+            last_epoch: None,
+            log_start: 0,
+            broker_epoch: 1,
+            sent_after,
+        });
+    }
+
+    fn begin(&self, is_leased: bool) -> LeadershipCheck {
+        LeadershipCheck::new(self.now.monotonic, is_leased, Some(0))
+    }
+
+    fn poll(&self, check: &mut LeadershipCheck) -> Result<bool, QueryError> {
+        let verdict = check.poll(self.now.monotonic, Ok(&self.partition))?;
+        Ok(matches!(verdict, Verdict::Confirmed(_)))
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Action {
+    Tick,
+    Heartbeat,
+    Send(i32),
+    Deliver,
+    Elect(i32),
+    /// The leader learns that it was deposed, and perhaps that it was elected again.
+    Learn(bool),
+    Read,
+}
+
+fn action() -> impl Strategy<Value = Action> {
+    prop_oneof![
+        4 => Just(Action::Tick),
+        2 => Just(Action::Heartbeat),
+        4 => (2..=3).prop_map(Action::Send),
+        4 => Just(Action::Deliver),
+        1 => (2..=3).prop_map(Action::Elect),
+        1 => any::<bool>().prop_map(Action::Learn),
+        4 => Just(Action::Read),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(1000))]
+
+    #[test]
+    fn read_that_begins_after_an_election_is_never_confirmed(
+        actions in proptest::collection::vec(action(), 1..80),
+    ) {
+        let mut leader = Leader::new();
+        let (mut lease_end, mut successor, mut knows) = (Instant::default(), None, false);
+        let (mut network, mut reads) = (VecDeque::new(), Vec::new());
+        for action in actions {
+            let now = leader.now.monotonic;
+            let is_proposing = leader.partition.has_pending_isr_change();
+            match action {
+                Action::Tick => _ = leader.pass(TICK),
+                Action::Heartbeat if successor.is_none() || knows => {
+                    lease_end = now.after(3 * TICK);
+                }
+                Action::Send(id) if successor != Some(id) || knows => network.push_back((id, now)),
+                Action::Deliver => {
+                    if let Some((id, sent)) = network.pop_front() {
+                        leader.on_fetch(id, sent);
+                    }
+                }
+                Action::Elect(id) if is_proposing || id == 2 && now >= lease_end => {
+                    successor = successor.or(Some(id));
+                }
+                Action::Learn(leads_again) if successor.is_some() && !knows => {
+                    knows = true;
+                    match leads_again {
+                        true => leader.lead(2),
+                        false => leader.step(Input::Detach { epoch: 1 }),
+                    }
+                }
+                Action::Read => reads.push((leader.begin(now < lease_end), successor.is_some())),
+                _ => {}
+            }
+            reads.retain_mut(|(check, is_stale)| {
+                let result = leader.poll(check);
+                assert!(!*is_stale || result != Ok(true), "a stale read was confirmed");
+                result == Ok(false)
+            });
+        }
+    }
+}
+
+#[test]
+fn pending_isr_change_needs_new_fetches_from_the_maximal_isr_despite_the_lease() {
+    let mut leader = Leader::new();
+    assert_eq!(leader.poll(&mut leader.begin(true)), Ok(true));
+    let began = leader.pass(TICK);
+    leader.on_fetch(3, began);
+    let mut check = leader.begin(true);
+    let later = leader.pass(TICK);
+    for (replica, sent) in [(2, later), (3, began), (3, later)] {
+        assert_eq!(leader.poll(&mut check), Ok(false));
+        leader.on_fetch(replica, sent);
+    }
+    assert_eq!(leader.poll(&mut check), Ok(true));
+}
+
+#[test]
+fn check_without_lease_or_fetches_times_out() {
+    let mut leader = Leader::new();
+    let mut check = leader.begin(false);
+    assert_eq!(leader.poll(&mut check), Ok(false));
+    leader.pass(LOG_END_SYNC_TIMEOUT);
+    assert_eq!(leader.poll(&mut check), Err(QueryError::EndUnknown));
+}
+
+#[test]
+fn replica_without_a_log_is_confirmed_only_as_a_leased_leader() {
+    let now = Instant::default();
+    for (is_leased, error, is_confirmed) in [
+        (true, QueryError::Offline, true),
+        (false, QueryError::Offline, false),
+        (true, QueryError::Gone, false),
+        (true, QueryError::NotLeader { leader_epoch: 1 }, false),
+    ] {
+        let verdict = LeadershipCheck::new(now, is_leased, Some(0)).poll(now, Err(error));
+        assert_eq!(
+            matches!(verdict, Ok(Verdict::Confirmed(_))),
+            is_confirmed,
+            "{error}"
+        );
+    }
+}
