@@ -116,7 +116,7 @@ pub struct Token(i64);
 
 impl Token {
     /// Tokens are larger than any offset, so their files never hide a cleaner's `.swap` file.
-    const MIN: i64 = 1 << 61;
+    const MIN: i64 = FileName::TOKEN_MIN;
     /// The tokens of format version 1 start here. They do not identify their journal.
     const UNBOUND_MIN: i64 = 1 << 62;
 

@@ -29,12 +29,19 @@ mod contents;
 mod format;
 #[doc(hidden)]
 pub mod guard;
+mod invariants;
+#[doc(hidden)]
+pub mod offline;
 mod parity;
+#[doc(hidden)]
+pub mod queue;
+#[doc(hidden)]
+pub mod recovery;
 mod ring;
 #[cfg(test)]
 mod tests;
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 
@@ -65,6 +72,8 @@ pub struct Journal {
     /// The number of partitions that may need any entry in the file.
     unrestored: usize,
     issued_tokens: i64,
+    /// The file's entries, while an unrestored partition keeps new ones out.
+    scanned: Option<Arc<Contents>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -146,6 +155,7 @@ impl Journal {
             pins: [0; 2],
             unrestored: 0,
             issued_tokens: 0,
+            scanned: None,
         }
     }
 
@@ -288,6 +298,32 @@ impl Journal {
     /// Reports the result of the write from [`Journal::take_frame`].
     pub fn on_frame_written(&mut self, is_durable: bool) {
         self.ring.on_written(is_durable);
+        self.forget_scan();
+        if cfg!(debug_assertions) {
+            self.assert_invariants();
+        }
+    }
+
+    /// The contents of the file.
+    ///
+    /// # Errors
+    /// If the driver must read the file, call [`Journal::on_scanned`], and ask again.
+    #[doc(hidden)]
+    pub fn scanned(&self) -> Result<Arc<Contents>, ScanStart> {
+        self.scanned.clone().ok_or(ScanStart(self.ring.completed))
+    }
+
+    /// Keeps a scan unless a frame was written meanwhile. A read that overlaps two writes can miss
+    /// the first, which would look like damage.
+    #[doc(hidden)]
+    pub fn on_scanned(&mut self, start: ScanStart, contents: Contents) {
+        self.scanned = (start.0 == self.ring.completed).then(|| Arc::new(contents));
+    }
+
+    /// Drops the scan, because the file was replaced or no partition needs it.
+    #[doc(hidden)]
+    pub fn forget_scan(&mut self) {
+        self.scanned = None;
     }
 
     /// Reports that a sync of a segment file starts. It covers the writes reported so far.
@@ -389,6 +425,11 @@ impl Journal {
         self.unrestored == 0 && self.pins == [0; 2]
     }
 }
+
+/// The last frame that was written before a scan.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct ScanStart(FrameId);
 
 /// The frames that one sync depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,3 +1,5 @@
+mod recovery;
+
 use alloc::{vec, vec::Vec};
 
 use proptest::prelude::*;

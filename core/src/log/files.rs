@@ -45,6 +45,9 @@ pub enum FileSuffix {
 }
 
 impl FileName {
+    /// From this offset on, a `.cleaned` producer snapshot is a token of the journal.
+    pub(crate) const TOKEN_MIN: i64 = 1 << 61;
+
     /// The base offset of the file's segment, or the offset of a snapshot.
     #[must_use]
     pub fn base_offset(self) -> Option<i64> {

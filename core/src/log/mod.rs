@@ -16,6 +16,7 @@ pub mod cleaner;
 mod config;
 #[doc(hidden)]
 pub mod confirmed;
+pub(crate) mod consent;
 #[doc(hidden)]
 pub mod derived;
 mod effect;

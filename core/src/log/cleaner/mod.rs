@@ -12,6 +12,8 @@
 
 mod filter;
 mod key_map;
+#[doc(hidden)]
+pub mod order;
 mod output;
 mod pass;
 mod plan;

@@ -8,7 +8,7 @@ use core::{cmp::Reverse, time::Duration};
 
 use crate::{
     config::{Layers, Value},
-    partition::TopicPartition,
+    ids::TopicPartition,
     time::Instant,
 };
 

@@ -14,7 +14,7 @@
 use alloc::{collections::BTreeSet, format, string::String, vec, vec::Vec};
 
 use ottla_wire::{
-    RawTaggedField, Uuid,
+    RawTaggedField, Str, Uuid,
     metadata::{ConfigRecord, MetadataRecord, PartitionChangeRecord},
 };
 
@@ -114,10 +114,9 @@ pub fn field(changes: &[Change]) -> RawTaggedField {
 }
 
 fn set(key: &str, numbers: Option<&[i64]>) -> MetadataRecord {
-    let resource = ledger::resource();
     MetadataRecord::from(ConfigRecord {
-        resource_type: resource.kind as i8,
-        resource_name: resource.name,
+        resource_type: ledger::RESOURCE_TYPE,
+        resource_name: Str::from_static(ledger::BROKER),
         name: key.into(),
         value: numbers.map(|it| words::join(it).into()),
         ..Default::default()
@@ -155,7 +154,7 @@ impl Ledger<'_> {
     /// Whether `change` has been written, or never will be. `None` if it can be written now.
     #[must_use]
     pub fn outcome(self, change: &Change) -> Option<bool> {
-        let is_leader = |key, epoch| self.leader(key).is_some_and(|it| it.1 == epoch);
+        let is_leader = |key, epoch| self.topics.leader(key).is_some_and(|it| it.1 == epoch);
         let (is_open, is_written) = match change {
             Change::Claim(claim) => (
                 claim.version == self.claim().version + 1
@@ -173,7 +172,7 @@ impl Ledger<'_> {
             ),
             Change::RaiseEpoch(key, from, _) => (is_leader(*key, *from), true),
             Change::Forget(topic) => {
-                let is_deleted = self.image.topic_by_id(*topic).is_none();
+                let is_deleted = !self.topics.exists(*topic);
                 (is_deleted && !self.records(change).is_empty(), is_deleted)
             }
             Change::Disk(node, directory, identity) => {
@@ -192,12 +191,15 @@ impl Ledger<'_> {
             }
             Change::Entry(key, _, entry) => vec![set(&log_key(*key), Some(&entry.numbers()))],
             Change::RaiseEpoch(key, from, to) => {
-                let bump = self.leader(*key).map(|(leader, _)| PartitionChangeRecord {
-                    topic_id: key.0,
-                    partition_id: key.1,
-                    leader,
-                    ..Default::default()
-                });
+                let bump = self
+                    .topics
+                    .leader(*key)
+                    .map(|(leader, _)| PartitionChangeRecord {
+                        topic_id: key.0,
+                        partition_id: key.1,
+                        leader,
+                        ..Default::default()
+                    });
                 let bumps = (*from..*to).take(CHANGES_MAX);
                 bumps.filter_map(|_| Some(bump.clone()?.into())).collect()
             }
@@ -238,12 +240,6 @@ impl Ledger<'_> {
     fn is_current(self, claim: &Claim) -> bool {
         let current = self.claim();
         (claim.store, claim.generation) == (current.store, current.generation)
-    }
-
-    /// The leader and its epoch.
-    fn leader(self, (topic, index): PartitionKey) -> Option<(i32, i32)> {
-        let partition = self.image.topic_by_id(topic)?.partition(index)?;
-        Some((partition.leader()?, partition.leader_epoch))
     }
 
     /// The record for the operator's request that the brokers take over their configured store.

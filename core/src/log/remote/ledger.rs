@@ -13,16 +13,16 @@
 
 use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
 
-use ottla_wire::{Str, Uuid};
+use ottla_wire::Uuid;
 
 use super::{Entry, PartitionKey, RemoteConfig, RemoteMode, claim::Claim, format::words};
-use crate::{
-    config::Entries,
-    metadata::{ConfigResource, MetadataImage, ResourceType},
-};
+use crate::config::Entries;
 
 /// The broker id, after KIP-405.
-const BROKER: &str = "-405";
+pub(crate) const BROKER: &str = "-405";
+
+/// Kafka's resource type of a broker.
+pub(crate) const RESOURCE_TYPE: i8 = 4;
 
 /// The start of every key. No value is a secret.
 pub const PREFIX: &str = "ottla.tiering.";
@@ -42,12 +42,12 @@ pub(super) const DISK: &str = "ottla.tiering.disk.";
 pub(super) const LOG: &str = "ottla.tiering.log.";
 pub(super) const PERIOD: &str = "ottla.tiering.period.";
 
-/// The resource whose configuration is the ledger.
-pub(super) fn resource() -> ConfigResource {
-    ConfigResource {
-        kind: ResourceType::Broker,
-        name: Str::from_static(BROKER),
-    }
+/// The topics of the image that holds a ledger.
+pub(crate) trait Topics: core::fmt::Debug + Sync {
+    fn exists(&self, topic: Uuid) -> bool;
+
+    /// The leader and its epoch.
+    fn leader(&self, partition: PartitionKey) -> Option<(i32, i32)>;
 }
 
 pub(super) fn log_key((topic, partition): PartitionKey) -> String {
@@ -57,18 +57,11 @@ pub(super) fn log_key((topic, partition): PartitionKey) -> String {
 /// The ledger in an image.
 #[derive(Clone, Copy, Debug)]
 pub struct Ledger<'a> {
-    pub(super) image: &'a MetadataImage,
-    pub(super) values: &'a Entries,
+    pub(crate) topics: &'a dyn Topics,
+    pub(crate) values: &'a Entries,
 }
 
 impl<'a> Ledger<'a> {
-    /// Reads the ledger of `image`.
-    #[must_use]
-    pub fn of(image: &'a MetadataImage) -> Self {
-        let values = image.configs(&resource());
-        Self { image, values }
-    }
-
     pub(super) fn numbers(self, key: &str) -> Option<Vec<i64>> {
         words::split(self.values.get(key)?)
     }
@@ -113,9 +106,7 @@ impl<'a> Ledger<'a> {
     pub fn deleted_topics(self) -> BTreeSet<Uuid> {
         let keys = self.keys(LOG).chain(self.keys(PERIOD));
         let topics = keys.filter_map(|key| key.split('.').nth(3)?.parse().ok());
-        topics
-            .filter(|topic| self.image.topic_by_id(*topic).is_none())
-            .collect()
+        topics.filter(|topic| !self.topics.exists(*topic)).collect()
     }
 
     /// Whether this cluster has led the topic since its last take-over. Otherwise it deleted the

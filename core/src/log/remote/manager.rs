@@ -11,9 +11,8 @@ use super::{
 };
 use crate::{
     limits::{REMOTE_DELETES_PER_ROUND, REMOTE_UPLOAD_BYTES_PER_ROUND, REMOTE_UPLOADS_PER_ROUND},
-    log::{Log, Segment, epochs::EpochEntry},
+    log::{Log, Segment, consent::LossConsent, epochs::EpochEntry},
     marks,
-    partition::LossConsent,
     random::SplitMix,
     time::{Duration, Instant, Now},
 };
@@ -189,6 +188,9 @@ impl RemoteLogManager {
     /// Decides what to do next.
     pub fn next_action(&mut self, now: Now, local: &LocalLog<'_>) -> Action {
         loop {
+            if cfg!(debug_assertions) {
+                self.assert_invariants();
+            }
             match self.advance(now, local) {
                 Some(Action::Record(_)) if !self.has_ledger => {
                     self.step(now.monotonic, Input::Recorded)
@@ -349,6 +351,19 @@ impl RemoteLogManager {
         }
     }
 
+    fn assert_invariants(&self) {
+        assert!(self.is_uploading || self.uploading.is_empty());
+        if let State::Committing(it) | State::Committed(it) | State::Owner(it) = &self.state {
+            assert_eq!(it.leader_epoch, self.leader_epoch);
+            assert_eq!(it.sessions, self.entry.sessions, "an unrecorded session");
+        }
+        // An owner deletes local segments and objects, so the ledger must have its range.
+        if let State::Owner(it) = &self.state {
+            assert_eq!(it.log_start..it.end(), self.entry.log_start..self.entry.end);
+            assert_eq!(self.lagging_end, None);
+        }
+    }
+
     fn start_session(&mut self, mut start: Box<Start>, local: &LocalLog<'_>) -> Action {
         if start.needs_listing() {
             self.state = State::Starting(start);
@@ -376,6 +391,8 @@ impl RemoteLogManager {
     }
 
     fn commit(&mut self, mut next: Manifest, removed: &[RemoteSegment]) -> Action {
+        debug_assert!(next.segments.is_sorted_by(|a, b| a.end <= b.start));
+        debug_assert!(removed.iter().all(|it| it.end <= next.log_start));
         next.revise(self.random.next_u64(), self.has_ledger);
         next.segments.shrink_to_fit();
         let next = Arc::new(next);

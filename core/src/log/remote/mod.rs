@@ -6,6 +6,8 @@
 //!
 //! - [`RemoteLogManager`] decides what the leader uploads, commits and deletes.
 //! - [`ledger`] is what the metadata records, and [`claim`] decides whose the store is.
+//! - [`Restore`] decides where an empty follower starts.
+//! - [`deleted`] decides when the objects of a deleted topic go.
 //! - [`SegmentCopy`] turns a local segment into an object.
 //! - [`RemoteCache`] decides which parts of objects are read, and serves fetches from them.
 //!
@@ -35,10 +37,12 @@ mod manifest;
 pub mod names;
 mod object;
 mod pace;
+mod restore;
 mod session;
 mod stop;
 mod sweep;
-pub mod topics;
+
+pub use crate::compat::remote_topics as topics;
 
 pub use self::{
     cache::{CachedRead, Load, LoadError, PartitionKey, ReadOutcome, RemoteCache, RemoteRead},
@@ -54,6 +58,7 @@ pub use self::{
     entry::Entry,
     inspect::{Inspected, Inspection},
     pace::Pace,
+    restore::{Restore, RestoreStep},
     session::Found,
     stop::Stop,
 };

@@ -32,23 +32,6 @@ pub struct Found {
     pub entry: Entry,
 }
 
-impl Found {
-    /// For a follower in `epoch`: the leader's manifest, and the highest offset at which its log
-    /// may start without a gap. `None` until the leader has committed one to this store.
-    #[must_use]
-    pub fn for_follower(&self, epoch: i32) -> Option<(&Manifest, i64)> {
-        let manifest = self.manifest.as_ref();
-        let manifest = manifest.filter(|it| it.leader_epoch >= epoch)?;
-        if !manifest.has_recorded_session() {
-            return Some((manifest, i64::MAX));
-        }
-        let is_current = manifest.sessions == self.entry.sessions
-            && manifest.end() >= self.entry.end
-            && matches!(self.access, Access::Owned(_));
-        is_current.then(|| (manifest, manifest.end().max(self.entry.local_start)))
-    }
-}
-
 /// The result of the comparison.
 pub(super) enum Verdict {
     /// The remote records that the leader may serve meanwhile, if they are known.

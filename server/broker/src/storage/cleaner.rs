@@ -17,10 +17,12 @@ use futures_util::{
     stream::FuturesUnordered,
 };
 use ottla_core::{
-    journal::Token,
     log::{
         FileName, FileSuffix, Request, Swap,
-        cleaner::{Cleaned, CleanedWrite, CleanerSettings, Pass, PassStep, Scheduler, Uncleanable},
+        cleaner::{
+            Cleaned, CleanedWrite, CleanerSettings, Pass, PassStep, Scheduler, Uncleanable,
+            order::{self, Action, PassOrder},
+        },
     },
     partition::{Answer, CleanerInput, Input, SwapOutcome, TopicPartition},
 };
@@ -33,9 +35,6 @@ use super::{
     hosted_partition::HostedPartition, recovery,
 };
 use crate::buggify;
-
-/// A pass syncs its output after this many bytes. One large sync would delay those of producers.
-const UNSYNCED_BYTES_MAX: usize = 8 << 20;
 
 /// The cleaner's state, shared by its passes.
 #[derive(Debug, Default)]
@@ -161,7 +160,7 @@ fn start_passes<I: Io>(shared: &Shared<I>) -> Vec<Job<I>> {
             location: hosted.location(),
             hosted,
             files: BTreeMap::new(),
-            unsynced_bytes: 0,
+            order: PassOrder::default(),
         })
         .collect()
 }
@@ -174,7 +173,7 @@ struct Job<I: Io> {
     location: Arc<LogLocation<I>>,
     /// The `.cleaned` files of the next swap.
     files: BTreeMap<FileName, <I::Disk as Disk>::File>,
-    unsynced_bytes: usize,
+    order: PassOrder,
 }
 
 impl<I: Io> Job<I> {
@@ -183,7 +182,8 @@ impl<I: Io> Job<I> {
         let (started, name) = (self.hosted.io.now().monotonic, self.hosted.name.clone());
         let result = self.clean().await;
         self.files.clear();
-        if !matches!(result, Ok(_) | Err(PassError::Interrupted)) {
+        let is_rejected = matches!(result, Err(PassError::Outdated));
+        if result.is_err() && self.order.removes_outputs(is_rejected) {
             // The next pass tries again.
             let _ = self.remove_cleaned_files().await;
         }
@@ -214,32 +214,32 @@ impl<I: Io> Job<I> {
         let plan = |it: &ottla_core::partition::Partition| {
             it.plan_cleaning(io.expiry_now().wall, &settings)
         };
-        // An offline log may have the files of an interrupted swap.
-        let mut pass = Box::new(
-            self.hosted
-                .state()
-                .partition()
-                .and_then(plan)
-                .ok_or(PassError::Interrupted)?,
-        );
-        // Recovery would discard a swap because of an earlier pass's file.
-        self.remove_cleaned_files().await?;
-        let mut read = None;
+        let planned = self.hosted.state().partition().and_then(plan);
+        let (mut pass, mut read) = (Box::new(planned.ok_or(PassError::Interrupted)?), None);
         loop {
-            let stepped = io.spawn_compute("log-cleaner", move || step(pass, read));
-            let (returned, next, writes) = stepped.await.map_err(|_| PassError::Outdated)?;
-            (pass, read) = (returned, None);
-            for write in writes {
-                self.write(write).await?;
-            }
-            match next? {
-                PassStep::Read(request) => read = Some(self.read(request).await?),
-                PassStep::Swap(swap) => self.swap(swap).await?,
-                PassStep::Done(cleaned) => {
-                    self.hosted
-                        .send(Input::Cleaner(CleanerInput::Cleaned(cleaned)));
-                    return Ok(cleaned);
+            match self.order.next_action() {
+                Action::RemoveOutputs => self.remove_cleaned_files().await?,
+                Action::Step => {
+                    let stepped = io.spawn_compute("log-cleaner", move || step(pass, read));
+                    let (returned, next, writes) =
+                        stepped.await.map_err(|_| PassError::Outdated)?;
+                    (pass, read) = (returned, None);
+                    self.order.on_step(writes, next);
                 }
+                Action::Write(write, syncs) => self.write(write, syncs).await?,
+                Action::Sync(file) => {
+                    let opened = self.files.remove(&file).ok_or(PassError::Outdated)?;
+                    opened.sync_data().await?;
+                }
+                Action::Perform(next) => match next? {
+                    PassStep::Read(request) => read = Some(self.read(request).await?),
+                    PassStep::Swap(swap) => self.swap(swap).await?,
+                    PassStep::Done(cleaned) => {
+                        self.hosted
+                            .send(Input::Cleaner(CleanerInput::Cleaned(cleaned)));
+                        return Ok(cleaned);
+                    }
+                },
             }
         }
     }
@@ -247,9 +247,7 @@ impl<I: Io> Job<I> {
     async fn remove_cleaned_files(&self) -> io::Result<()> {
         let LogLocation { io, dir, .. } = &*self.location;
         for file in recovery::list(io, dir).await? {
-            if let Some((_, Some(FileSuffix::Cleaned))) = FileName::parse(&file.name)
-                && Token::of_file(&file.name).is_none()
-            {
+            if order::is_output(&file.name) {
                 remove_if_exists(io, &dir.join(&file.name)).await?;
             }
         }
@@ -293,6 +291,7 @@ impl<I: Io> Job<I> {
         CleanedWrite {
             file, at, bytes, ..
         }: CleanedWrite,
+        syncs: bool,
     ) -> Result<(), PassError> {
         self.check(None)?;
         let (location, len) = (&self.location, bytes.len());
@@ -310,9 +309,7 @@ impl<I: Io> Job<I> {
         if len > 0 {
             opened.write_at(at, vec![bytes]).await?;
         }
-        self.unsynced_bytes += len;
-        if self.unsynced_bytes >= UNSYNCED_BYTES_MAX {
-            self.unsynced_bytes = 0;
+        if syncs {
             opened.sync_data().await?;
         }
         self.throttle(&self.cleaner.written_bytes, len).await;
@@ -328,10 +325,7 @@ impl<I: Io> Job<I> {
         }
     }
 
-    async fn swap(&mut self, swap: Box<Swap>) -> Result<(), PassError> {
-        for file in std::mem::take(&mut self.files).into_values() {
-            file.sync_data().await?;
-        }
+    async fn swap(&self, swap: Box<Swap>) -> Result<(), PassError> {
         buggify::pause!(self.hosted.io, LATE_SEGMENT_SWAP);
         self.check(None)?;
         let (_, reply) = self

@@ -1,14 +1,4 @@
-//! Executes a partition's effects in two queues: one for changes and one for syncs.
-//!
-//! Effects start in the order in which the machine emitted them. A change (a write, a new file)
-//! starts when the previous change is done. A sync starts when all earlier changes are done, and
-//! runs concurrently with later writes. A sync therefore never covers a write that had not
-//! happened, and the next writes proceed while it runs: this is the group commit.
-//!
-//! Creating, replacing, truncating or deleting a file waits for the running syncs. A new segment
-//! must not exist before its predecessor is durable, or a crash leaves a gap. Such a change
-//! also waits until the partition has released the journal. The journal's own work for the
-//! partition runs in the queue of syncs.
+//! Executes a partition's effects, in the order that its [`EffectQueue`] decides.
 
 use std::{
     collections::VecDeque,
@@ -18,13 +8,17 @@ use std::{
         Arc,
         atomic::{AtomicI64, AtomicU64, Ordering},
     },
+    task::Poll,
     time::Duration,
 };
 
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use ottla_core::{
-    journal::Release,
+    journal::{
+        Release,
+        queue::{Change, EffectQueue, SyncStep, SyncWork, Syncs, WriteRun},
+    },
     limits::JOURNAL_APPEND_BYTES_MAX,
     log::{Effect, FileName, FileSuffix},
     partition::{EffectId, FlushPolicy, PartitionConfig},
@@ -36,13 +30,6 @@ use super::{
     directory::remove_if_exists, files::OpenFiles, journal::DirectoryJournal,
     outbox::ReplicaOutbox, reserve::Reserves,
 };
-
-/// The maximum bytes in one vectored write. This fills a device's queue; more would only make the
-/// first append wait for the last.
-const GATHERED_BYTES_MAX: usize = 4 << 20;
-
-/// The maximum buffers in one vectored write: the kernel accepts 1024 per call.
-const GATHERED_PIECES_MAX: usize = 1024;
 
 /// The result of one effect, or of several that were merged.
 #[derive(Debug)]
@@ -143,17 +130,9 @@ pub(super) fn as_millis(delay: Duration) -> u64 {
 pub(super) struct EffectExecutor {
     running_change: Option<BoxFuture<'static, Done>>,
     running_sync: Option<BoxFuture<'static, Done>>,
-    syncs: VecDeque<(EffectId, Effect)>,
+    queue: EffectQueue<EffectId>,
     /// Wakes the partition's task.
     wakeup: Arc<Notify>,
-}
-
-/// Contiguous writes to one file.
-struct WriteRun {
-    file: FileName,
-    at: u64,
-    end: u64,
-    pieces: Vec<Bytes>,
 }
 
 impl EffectExecutor {
@@ -161,14 +140,14 @@ impl EffectExecutor {
         Self {
             running_change: None,
             running_sync: None,
-            syncs: VecDeque::new(),
+            queue: EffectQueue::IDLE,
             wakeup,
         }
     }
 
     /// Whether nothing is in flight.
     pub(super) fn is_idle(&self) -> bool {
-        self.running_change.is_none() && self.running_sync.is_none() && self.syncs.is_empty()
+        self.queue.is_idle()
     }
 
     /// Starts as many of `effects` as the ordering rules allow.
@@ -178,57 +157,48 @@ impl EffectExecutor {
         effects: &mut VecDeque<(EffectId, Effect)>,
         flush: FlushPolicy,
     ) {
-        while self.running_change.is_none() {
-            match effects.front() {
-                None => break,
-                Some((_, Effect::Sync(_) | Effect::SyncDir)) => {
-                    self.syncs.extend(effects.pop_front());
-                }
-                Some((_, Effect::Write { .. })) => {
-                    let is_journaled = flush == FlushPolicy::Synced && !location.is_metadata;
-                    self.running_change = Some(write(location, effects, is_journaled));
-                }
-                Some(_) if self.running_sync.is_some() || !self.syncs.is_empty() => break,
-                // A small file of its own, such as the leader epoch checkpoint.
-                Some((_, Effect::Replace { .. })) => self.change(location, effects.pop_front()),
-                Some(_) if self.start_release(location) => break,
-                Some(_) => self.change(location, effects.pop_front()),
-            }
+        let (release, job) = (|| location.begin_release(), || location.next_journal_job());
+        let (change, sync) = self.queue.start(effects, release, job);
+        if let Some(change) = change {
+            let is_journaled = flush == FlushPolicy::Synced && !location.is_metadata;
+            let location = location.clone();
+            self.running_change = Some(match change {
+                Change::Writes(id, runs) => Box::pin(async move {
+                    Done::Changed(id, write_runs(&location, runs, is_journaled).await)
+                }),
+                Change::Other(id, effect) => Box::pin(async move {
+                    let again = location.is_metadata.then(|| effect.clone());
+                    let changed = perform(&location, effect).await;
+                    Done::Changed(id, location.with_reserve(changed, again).await)
+                }),
+            });
         }
-        if self.running_sync.is_none()
-            && let Some(job) = location.next_journal_job()
-        {
-            let (location, wakeup) = (location.clone(), Arc::clone(&self.wakeup));
-            let job = async move { Done::Journal(location.perform_journal_job(job, wakeup).await) };
-            self.running_sync = Some(job.boxed());
+        if let Some(work) = sync {
+            self.start_sync(location.clone(), work);
         }
-        self.start_syncs(location);
     }
 
-    /// Starts what must end before the files are paused: the queued syncs, then a release.
+    /// See [`EffectQueue::prepare_pause`].
     pub(super) fn prepare_pause<I: Io>(&mut self, location: &LogLocation<I>) {
-        self.start_syncs(location);
-        if self.is_idle() {
-            self.start_release(location);
+        if let Some(work) = self.queue.prepare_pause(|| location.begin_release()) {
+            self.start_sync(location.clone(), work);
         }
     }
 
-    fn start_syncs<I: Io>(&mut self, location: &LogLocation<I>) {
-        if self.running_sync.is_none() && !self.syncs.is_empty() {
-            let syncs: Vec<_> = self.syncs.drain(..).collect();
-            self.running_sync = Some(sync_all(location.clone(), syncs).boxed());
-        }
-    }
-
-    /// Starts to release the journal. Returns false if the partition does not use it.
-    fn start_release<I: Io>(&mut self, location: &LogLocation<I>) -> bool {
-        if location.begin_release() == Release::Done {
-            return false;
-        }
-        let location = location.clone();
-        let release = async move { Done::Journal(location.release_journal().await) };
-        self.running_sync = Some(release.boxed());
-        true
+    fn start_sync<I: Io>(&mut self, location: LogLocation<I>, work: SyncWork<EffectId>) {
+        self.running_sync = Some(match work {
+            SyncWork::Syncs(id, syncs) => {
+                async move { Done::Synced(id, sync_all(&location, syncs).await) }.boxed()
+            }
+            SyncWork::Job(job) => {
+                let wakeup = Arc::clone(&self.wakeup);
+                async move { Done::Journal(location.perform_journal_job(job, wakeup).await) }
+                    .boxed()
+            }
+            SyncWork::Release => {
+                async move { Done::Journal(location.release_journal().await) }.boxed()
+            }
+        });
     }
 
     /// The next completion. Never returns if nothing is in flight.
@@ -236,24 +206,27 @@ impl EffectExecutor {
         let done = std::future::poll_fn(|cx| {
             for slot in [&mut self.running_sync, &mut self.running_change] {
                 if let Some(running) = slot
-                    && let std::task::Poll::Ready(done) = running.poll_unpin(cx)
+                    && let Poll::Ready(done) = running.poll_unpin(cx)
                 {
                     *slot = None;
-                    return std::task::Poll::Ready(done);
+                    match done {
+                        Done::Changed(..) => self.queue.on_changed(),
+                        Done::Synced(..) | Done::Journal(_) => self.queue.on_synced(),
+                    }
+                    return Poll::Ready(done);
                 }
             }
-            std::task::Poll::Pending
+            Poll::Pending
         });
         done.await
     }
 
     /// Waits for the running sync, if any, and drops the queued ones.
     pub(super) async fn drain_syncs(&mut self) -> Option<Done> {
-        self.syncs.clear();
-        match self.running_sync.take() {
-            Some(running) => Some(running.await),
-            None => None,
-        }
+        self.queue.take_waiting();
+        let done = self.running_sync.take()?.await;
+        self.queue.on_synced();
+        Some(done)
     }
 
     /// Waits for the running effects and drops the queued ones, before the files are closed.
@@ -261,63 +234,9 @@ impl EffectExecutor {
         self.drain_syncs().await;
         if let Some(running) = self.running_change.take() {
             running.await;
+            self.queue.on_changed();
         }
     }
-
-    fn change<I: Io>(&mut self, location: &LogLocation<I>, effect: Option<(EffectId, Effect)>) {
-        self.running_change = effect.map(|(id, effect)| {
-            let location = location.clone();
-            async move {
-                let again = location.is_metadata.then(|| effect.clone());
-                let changed = perform(&location, effect).await;
-                Done::Changed(id, location.with_reserve(changed, again).await)
-            }
-            .boxed()
-        });
-    }
-}
-
-/// Executes the writes at the front of the queue.
-fn write<I: Io>(
-    location: &LogLocation<I>,
-    effects: &mut VecDeque<(EffectId, Effect)>,
-    is_journaled: bool,
-) -> BoxFuture<'static, Done> {
-    let (last, runs) = gather(effects);
-    let location = location.clone();
-    async move { Done::Changed(last, write_runs(&location, runs, is_journaled).await) }.boxed()
-}
-
-/// Takes writes from the front of the queue, and merges contiguous ones per file.
-fn gather(effects: &mut VecDeque<(EffectId, Effect)>) -> (EffectId, Vec<WriteRun>) {
-    let mut runs: Vec<WriteRun> = Vec::new();
-    let mut last = EffectId(0);
-    let (mut bytes, mut count) = (0, 0);
-    while let Some((id, Effect::Write { file, at, pieces })) = effects.front_mut() {
-        let size: usize = pieces.iter().map(Bytes::len).sum();
-        let full = bytes + size > GATHERED_BYTES_MAX || count + pieces.len() > GATHERED_PIECES_MAX;
-        if full && !runs.is_empty() {
-            break;
-        }
-        bytes += size;
-        count += pieces.len();
-        last = *id;
-        let pieces = std::mem::take(pieces);
-        match runs.iter_mut().rev().find(|run| run.file == *file) {
-            Some(run) if run.end == *at => {
-                run.end += size as u64;
-                run.pieces.extend(pieces);
-            }
-            _ => runs.push(WriteRun {
-                file: *file,
-                at: *at,
-                end: *at + size as u64,
-                pieces,
-            }),
-        }
-        effects.pop_front();
-    }
-    (last, runs)
 }
 
 async fn write_runs<I: Io>(
@@ -352,35 +271,19 @@ async fn write_runs<I: Io>(
     Ok(())
 }
 
-/// Syncs each file once, then the directory.
-async fn sync_all<I: Io>(location: LogLocation<I>, syncs: Vec<(EffectId, Effect)>) -> Done {
-    let last = syncs.last().map_or(EffectId(0), |(id, _)| *id);
-    let mut names: Vec<FileName> = Vec::new();
-    let mut syncs_dir = false;
-    for (_, effect) in syncs {
-        match effect {
-            Effect::Sync(name) if !names.contains(&name) => names.push(name),
-            Effect::SyncDir => syncs_dir = true,
-            _ => {}
+async fn sync_all<I: Io>(location: &LogLocation<I>, syncs: Syncs) -> io::Result<()> {
+    for step in syncs.steps() {
+        match step {
+            SyncStep::Appends(segment) => location.sync_appends(segment).await?,
+            SyncStep::Segment(segment) => location.sync_segment(segment).await?,
+            SyncStep::File(name) => location.sync_file(name).await?,
+            SyncStep::Directory => match location.begin_release() {
+                Release::Done => location.io.disk().sync_dir(&location.dir).await?,
+                _ => location.release_journal().await?,
+            },
         }
     }
-    let synced = async {
-        for name in names {
-            match name {
-                FileName::Log(segment) if syncs_dir => location.sync_segment(segment).await?,
-                FileName::Log(segment) => location.sync_appends(segment).await?,
-                _ => location.sync_file(name).await?,
-            }
-        }
-        // A log's last effect is a directory sync, so a closed log is independent of the journal.
-        match syncs_dir.then(|| location.begin_release()) {
-            None => Ok(()),
-            Some(Release::Done) => location.io.disk().sync_dir(&location.dir).await,
-            // A release ends with a sync of the directory.
-            Some(_) => location.release_journal().await,
-        }
-    };
-    Done::Synced(last, synced.await)
+    Ok(())
 }
 
 /// Executes a single effect.

@@ -13,10 +13,11 @@ use std::{
 };
 
 use bytes::Bytes;
+pub use ottla_core::journal::offline::JournalRecovery;
 use ottla_core::{
     journal::{
-        Contents, Defect, FrameWrite, GUARD_DIR, JOURNAL_FILE, Job, Journal, PartitionId, Release,
-        Token,
+        Contents, FrameWrite, GUARD_DIR, JOURNAL_FILE, Job, Journal, PartitionId, Release,
+        recovery::{Replayer, Step},
     },
     log::{FileName, Listed},
     marks,
@@ -24,8 +25,7 @@ use ottla_core::{
 use ottla_io::{Disk, File, Io, OpenMode};
 use tokio::sync::Notify;
 
-pub use self::offline::{JournalRecovery, accept_lost_tail, recover_journal};
-pub(super) use self::replay::unjournaled_end;
+pub use self::offline::{accept_lost_tail, recover_journal};
 use super::{
     directory::{META_PROPERTIES, remove_if_exists},
     effect_executor::LogLocation,
@@ -49,10 +49,6 @@ struct State {
     machine: Journal,
     /// Wakes the task of each partition that has a token.
     wakeups: BTreeMap<PartitionId, Arc<Notify>>,
-    /// The file's entries, while an unrestored partition keeps new ones out.
-    scanned: Option<Arc<Contents>>,
-    /// The number of completed frame writes, which outdate a scan.
-    frames: u64,
     is_stopped: bool,
     /// Whether any part of the guard may exist.
     is_guarded: bool,
@@ -71,8 +67,6 @@ impl DirectoryJournal {
             state: Mutex::new(State {
                 machine: Journal::new(bytes),
                 wakeups: BTreeMap::new(),
-                scanned: None,
-                frames: 0,
                 is_stopped: false,
                 is_guarded: ottla_core::journal::guard::is_in(properties),
                 is_guard_whole: false,
@@ -116,8 +110,9 @@ impl DirectoryJournal {
         self.state().is_guarded
     }
 
-    fn valid_tokens(&self, files: &[Listed]) -> Vec<Token> {
-        replay::tokens(files, self.state().is_guard_whole)
+    /// Begins the replay of the partition with these files.
+    pub(super) fn replayer<'a>(&self, files: &'a [Listed]) -> Replayer<'a> {
+        Replayer::new(files, self.state().is_guard_whole)
     }
 
     /// Whether this process's file exists, or could be created now.
@@ -143,7 +138,7 @@ impl DirectoryJournal {
         file.truncate(0).await?;
         let contents = self.state().machine.begin_file(io.random_u64());
         file.write_durably(0, contents).await?;
-        self.state().scanned = None;
+        self.state().machine.forget_scan();
         disk.sync_dir(&self.dir).await?;
         Ok(plain_len)
     }
@@ -183,7 +178,7 @@ impl DirectoryJournal {
         state.machine.remove(partition);
         state.wakeups.remove(&partition);
         if state.machine.is_empty() {
-            state.scanned = None;
+            state.machine.forget_scan();
         }
     }
 
@@ -213,11 +208,7 @@ impl DirectoryJournal {
                 tracing::warn!(dir = %self.dir.display(), %error, "failed to write the journal; syncing segments instead");
             }
             is_failing = written.is_err();
-            {
-                let mut state = self.state();
-                state.machine.on_frame_written(written.is_ok());
-                (state.scanned, state.frames) = (None, state.frames + 1);
-            }
+            self.state().machine.on_frame_written(written.is_ok());
             self.frame_written.notify_waiters();
         }
         let is_needed = self.state().machine.has_tokens();
@@ -249,20 +240,16 @@ impl DirectoryJournal {
     }
 
     /// Reads the file for an unrestored partition, during which at most two more frames are due.
-    async fn contents(&self, disk: &impl Disk) -> io::Result<Arc<Contents>> {
+    pub(super) async fn contents(&self, disk: &impl Disk) -> io::Result<Arc<Contents>> {
         let _scan_guard = self.scan_lock.lock().await;
         loop {
-            let frames = match &*self.state() {
-                State {
-                    scanned: Some(contents),
-                    ..
-                } => return Ok(Arc::clone(contents)),
-                state => state.frames,
+            let start = match self.state().machine.scanned() {
+                Ok(contents) => return Ok(contents),
+                Err(start) => start,
             };
             let contents = replay::read(disk, &self.dir).await?;
             let mut state = self.state();
-            // A read that overlaps two writes can miss the first, which would look like damage.
-            state.scanned = (state.frames == frames).then(|| Arc::new(contents));
+            state.machine.on_scanned(start, contents);
             state.is_unexplained = false;
         }
     }
@@ -368,48 +355,21 @@ impl<I: Io> LogLocation<I> {
 
     /// Makes the segment independent of the journal. An error means that a sync failed.
     pub(super) async fn release_journal(&self) -> io::Result<()> {
-        match self.begin_release() {
-            Release::Done => Ok(()),
-            Release::Token { token, segment } => {
-                if let Some(segment) = segment {
-                    self.sync_segment(segment).await?;
-                }
-                self.remove_tokens(&[token]).await
+        match self.begin_release().steps() {
+            Some(steps) => self.perform_journal_steps(steps).await,
+            None => Err(io::Error::other("the journal has not been replayed")),
+        }
+    }
+
+    /// Performs a release or a replay. An error means that a sync failed.
+    pub(super) async fn perform_journal_steps(&self, steps: Vec<Step>) -> io::Result<()> {
+        for step in steps {
+            match step {
+                Step::SyncSegment(segment) => self.sync_segment(segment).await?,
+                Step::File(op) => replay::perform(&self.io, &self.dir, op).await?,
+                Step::Leave => self.journal.remove(self.number),
             }
-            Release::Replay => Err(io::Error::other("the journal has not been replayed")),
         }
-    }
-
-    /// Why the journal may lack entries for the partition. `files` lists its directory.
-    pub(super) async fn journal_defect(&self, files: &[Listed]) -> io::Result<Option<Defect>> {
-        let tokens = self.journal.valid_tokens(files);
-        if tokens.is_empty() {
-            return Ok(None);
-        }
-        Ok(self.journal.contents(self.io.disk()).await?.defect(&tokens))
-    }
-
-    /// Restores the segments from the journal. Returns false if the partition has no token.
-    pub(super) async fn replay_journal(&self, files: &[Listed]) -> io::Result<bool> {
-        let (disk, tokens) = (self.io.disk(), self.journal.valid_tokens(files));
-        if !tokens.is_empty() {
-            let contents = self.journal.contents(disk).await?;
-            replay::restore(disk, &self.dir, &contents, &tokens).await?;
-        }
-        Ok(!tokens.is_empty())
-    }
-
-    /// Voids all entries of the partition.
-    pub(super) async fn leave_journal(&self, files: &[Listed]) -> io::Result<()> {
-        self.remove_tokens(&replay::tokens(files, true)).await
-    }
-
-    async fn remove_tokens(&self, tokens: &[Token]) -> io::Result<()> {
-        // An earlier attempt may have removed a token file without syncing that.
-        if !tokens.is_empty() || self.journal.is_guarded() {
-            replay::remove_tokens(&self.io, &self.dir, tokens).await?;
-        }
-        self.journal.remove(self.number);
         Ok(())
     }
 }

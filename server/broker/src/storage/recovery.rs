@@ -4,14 +4,14 @@
 use std::{
     io::{self, ErrorKind},
     path::Path,
-    sync::atomic::Ordering,
+    sync::{Arc, atomic::Ordering},
 };
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use ottla_core::{
     batch::BatchHeader,
-    journal::{Defect, Release, Token},
+    journal::{Defect, Release, Token, recovery::discard},
     limits,
     log::{
         Audit, Effect, FileName, HeaderWalk, Listed, Log, Recovered, Recovery, RecoveryError,
@@ -26,7 +26,7 @@ use ottla_io::{Disk, File, Io, OpenMode};
 use super::{
     effect_executor::{self, LogLocation},
     hosted_partition::StoredTopicId,
-    journal, moving,
+    moving,
 };
 
 /// Why a partition cannot be opened.
@@ -125,16 +125,22 @@ async fn list_without_journal<I: Io>(
     log_state: &mut CheckpointedState,
 ) -> Result<(Vec<Listed>, Option<i64>), RecoverError> {
     let (io, dir, sync) = (&location.io, &location.dir, RecoverError::Sync);
-    let mut lost_end = None;
-    if location.journal.is_lost(location.number) {
+    let (journal, mut lost_end) = (&location.journal, None);
+    if journal.is_lost(location.number) {
         // Such a log is reopened only to follow a leader, or after an unclean election.
-        location
-            .leave_journal(&list(io, dir).await?)
-            .await
-            .map_err(sync)?;
+        let steps = discard(&list(io, dir).await?, journal.is_guarded());
+        location.perform_journal_steps(steps).await.map_err(sync)?;
     } else if location.begin_release() == Release::Replay {
         let files = list(io, dir).await?;
-        match location.journal_defect(&files).await.map_err(sync)? {
+        let mut replayer = journal.replayer(&files);
+        let has_tokens = replayer.has_tokens();
+        let read = || async move {
+            match has_tokens {
+                true => journal.contents(io.disk()).await.map_err(sync),
+                false => Ok(Arc::default()),
+            }
+        };
+        match replayer.defect(&*read().await?) {
             None => {}
             Some(defect) if !defect.is_loss() => tracing::warn!(partition = %name, "{defect}"),
             Some(defect) if log_state.cut_to.is_none() => {
@@ -142,16 +148,13 @@ async fn list_without_journal<I: Io>(
                     partition = %name, dir = %dir.display(),
                     "{defect}; the replica is offline until it can fetch them from a leader. Without one, put the journal back or run `ottla storage recover --accept-loss`"
                 );
-                let point = log_state.recovery_point;
-                lost_end = Some(point);
-                log_state.recovery_point = point.min(journal::unjournaled_end(&files));
+                lost_end = Some(replayer.accept_loss(&mut log_state.recovery_point));
             }
             Some(defect) => return Err(RecoverError::Journal(defect)),
         }
-        let has_tokens = location.replay_journal(&files).await.map_err(sync)?;
-        if lost_end.is_none() {
-            location.leave_journal(&files).await.map_err(sync)?;
-        }
+        let steps = replayer.steps(&*read().await?, journal.is_guarded());
+        let steps = steps.map_err(RecoverError::Journal)?;
+        location.perform_journal_steps(steps).await.map_err(sync)?;
         if !has_tokens {
             return Ok((files, None));
         }

@@ -10,11 +10,12 @@ use crate::{
         Found, Stop,
         changes::{self, Change},
         claim::{self, Access, Intent, Owner, Step, Terms},
-        deleted::DeletedTopics,
+        deleted::{self, DeletedTopics, Outcome},
         ledger::Ledger,
-        topics::tests::image_with_tiered_topic,
     },
-    metadata::{MetadataDelta, MetadataImage, PartitionImage},
+    metadata::{
+        MetadataDelta, MetadataImage, PartitionImage, tiering::tests::image_with_tiered_topic,
+    },
     random::SplitMix,
 };
 
@@ -203,6 +204,52 @@ proptest! {
             prop_assert!(clusters.iter().filter(|it| owns(it, owners[store])).count() <= 1);
             prop_assert!(!owners.iter().all(|it| owns(&clusters[cluster], *it)));
         }
+    }
+
+    /// A round starts every five request timeouts. Each bit of its faults fails one action.
+    #[test]
+    fn deleted_topic_is_swept_only_by_the_owner_and_forgotten_only_after_a_quiet_period(
+        rounds in prop::collection::vec((0..8_u8, prop_oneof![Just(0), 0..8_u8]), 0..40),
+        deleted_at in 0..4_u32,
+    ) {
+        let (mut cluster, mut bucket) = (Cluster::new(1), Bucket::default());
+        cluster.lead(&log_of(1), &mut bucket, 0);
+        let (owned, timeout) = (cluster.access(&mut bucket.owner), Duration::from_secs(1));
+        let mut sweep = DeletedTopics::new(Instant(0), timeout);
+        let (mut objects, mut uploaded_at) = (Vec::from([String::from("0/manifest")]), 0);
+        let mut has_directory = true;
+        for (round, (event, mut faults)) in (0..).zip(rounds.into_iter().chain([(7, 0); 12])) {
+            let now = Instant(0).after(timeout * 5 * round);
+            if sweep.begin_round(now, Ledger::of(&cluster.image)).is_none() {
+                break;
+            }
+            if round == deleted_at {
+                cluster.apply(&RemoveTopicRecord { topic_id: KEY.0, ..Default::default() }.into());
+            }
+            if event == 0 {
+                objects.push("0/late".into());
+                (uploaded_at, has_directory) = (round, true);
+            }
+            let access = if event == 1 { Access::Refused(Stop::OtherCopy) } else { owned };
+            let first = sweep.on_checked(now, access, Ledger::of(&cluster.image), timeout);
+            let mut next = first.unwrap_or_default();
+            while let Some((topic, action)) = next {
+                prop_assert!(topic == KEY.0 && round > deleted_at && access == owned);
+                let mut outcome = Outcome::Done;
+                match action {
+                    _ if faults & 1 == 1 => outcome = Outcome::Failed,
+                    deleted::Action::List => outcome = Outcome::Listed(objects.clone()),
+                    deleted::Action::Delete(names) => objects.retain(|it| !names.contains(it)),
+                    deleted::Action::RemoveDirectory => has_directory = !objects.is_empty(),
+                    deleted::Action::Forget => {
+                        prop_assert!(!has_directory && round > uploaded_at + 4);
+                        prop_assert!(cluster.submit(Change::Forget(topic)));
+                    }
+                }
+                (next, faults) = (sweep.step(now, outcome), faults >> 1);
+            }
+        }
+        prop_assert!(objects.is_empty() && !Ledger::of(&cluster.image).has_logs());
     }
 
     #[test]

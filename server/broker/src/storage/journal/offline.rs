@@ -9,7 +9,11 @@ use std::{
 };
 
 use ottla_core::{
-    journal::{GUARD_DIR, JOURNAL_FILE},
+    journal::{
+        GUARD_DIR, JOURNAL_FILE,
+        offline::{JournalRecovery, OfflineReplay, OfflineStep},
+        recovery::{Replayer, unjournaled_end},
+    },
     log::checkpoint::{self, Offsets},
     partition::TopicPartition,
 };
@@ -23,19 +27,6 @@ use crate::storage::{
     recovery,
 };
 
-/// The result of [`recover_journal`].
-#[doc(hidden)]
-#[derive(Debug, Default)]
-#[non_exhaustive]
-pub struct JournalRecovery {
-    /// The number of partitions that no longer depend on the journal.
-    pub restored: usize,
-    /// One line for each partition that may have lost records.
-    pub warnings: Vec<String>,
-    /// Whether the journal stays, because a loss was not accepted.
-    pub is_incomplete: bool,
-}
-
 /// Replays the journal of a log directory, and removes it.
 ///
 /// # Errors
@@ -46,58 +37,42 @@ pub async fn recover_journal<I: Io>(
     log_dir: &Path,
     accepts_loss: bool,
 ) -> io::Result<JournalRecovery> {
-    let (disk, mut result) = (io.disk(), JournalRecovery::default());
+    let disk = io.disk();
     let properties = disk.read(&log_dir.join(META_PROPERTIES)).await?;
     let _lock = disk.lock(&log_dir.join(LOCK)).await?;
     let entries = disk.list(log_dir).await?;
     let has_guard_dir = entries.iter().any(|it| it.name == GUARD_DIR);
     let is_guard_whole = has_guard_dir && ottla_core::journal::guard::is_in(&properties);
     let contents = replay::read(disk, log_dir).await?;
-    let mut points = read_points(disk, log_dir).await?;
-    let mut restored = Vec::new();
+    let points = read_points(disk, log_dir).await?;
+    let mut absent = absent(&points, &entries);
+    absent.retain(|_| entries.iter().any(|it| it.name == JOURNAL_FILE));
+    let mut machine = OfflineReplay::new(contents, points, accepts_loss);
     for entry in entries.iter().filter(|it| it.is_dir) {
         let DirKind::Partition(name) = partition_dirs::parse(&entry.name) else {
             continue;
         };
         let dir = log_dir.join(&entry.name);
         let files = recovery::list(io, &dir).await?;
-        let tokens = replay::tokens(&files, is_guard_whole);
-        if let Some(defect) = contents.defect(&tokens) {
-            result.warnings.push(format!("{name}: {defect}"));
-            if accepts_loss {
-                let point = points.entry((name.topic.to_string(), name.partition));
-                point.and_modify(|it| *it = replay::unjournaled_end(&files).min(*it));
-            } else if defect.is_loss() {
-                result.is_incomplete = true;
-                continue;
+        for op in machine.restore(&name, &entry.name, Replayer::new(&files, is_guard_whole)) {
+            replay::perform(io, &dir, op).await?;
+        }
+    }
+    let (steps, result) = machine.finish(has_guard_dir, &absent);
+    for step in steps {
+        match step {
+            OfflineStep::MarkUnclean => {
+                remove_if_exists(io, &log_dir.join(CLEAN_SHUTDOWN)).await?;
+                disk.sync_dir(log_dir).await?;
+            }
+            OfflineStep::WritePoints(points) => write_points(disk, log_dir, &points).await?,
+            OfflineStep::Partition(dir, op) => replay::perform(io, &log_dir.join(dir), op).await?,
+            OfflineStep::RemoveJournal => {
+                remove_if_exists(io, &log_dir.join(JOURNAL_FILE)).await?;
+                guard::remove(disk, log_dir, None).await?;
+                disk.sync_dir(log_dir).await?;
             }
         }
-        if !tokens.is_empty() {
-            replay::restore(disk, &dir, &contents, &tokens).await?;
-            restored.push((dir, tokens));
-        }
-    }
-    let has_journal = entries.iter().any(|it| it.name == JOURNAL_FILE);
-    if !restored.is_empty() || has_guard_dir {
-        remove_if_exists(io, &log_dir.join(CLEAN_SHUTDOWN)).await?;
-        disk.sync_dir(log_dir).await?;
-    }
-    if accepts_loss && !result.warnings.is_empty() {
-        write_points(disk, log_dir, &points).await?;
-    }
-    for (dir, tokens) in &restored {
-        replay::remove_tokens(io, dir, tokens).await?;
-    }
-    result.restored = restored.len();
-    for name in absent(&points, &entries).iter().filter(|_| has_journal) {
-        let why = "its directory is missing, and the journal may have records for it";
-        result.warnings.push(format!("{name}: {why}"));
-        result.is_incomplete |= !accepts_loss;
-    }
-    if !result.is_incomplete {
-        remove_if_exists(io, &log_dir.join(JOURNAL_FILE)).await?;
-        guard::remove(disk, log_dir, None).await?;
-        disk.sync_dir(log_dir).await?;
     }
     Ok(result)
 }
@@ -131,7 +106,7 @@ pub async fn accept_lost_tail<I: Io>(io: &I, dir: &Path) -> io::Result<Option<i6
         .entry((name.topic.to_string(), name.partition))
         .or_default();
     let former = *point;
-    *point = former.min(replay::unjournaled_end(&files));
+    *point = former.min(unjournaled_end(&files));
     write_points(disk, log_dir, &points).await?;
     Ok(Some(former))
 }

@@ -6,8 +6,8 @@ use std::{
 };
 
 use ottla_core::{
-    journal::{self, Contents, JOURNAL_FILE, Token},
-    log::{FileName, Listed},
+    journal::{Contents, JOURNAL_FILE, recovery::FileOp},
+    log::FileName,
     marks,
 };
 use ottla_io::{Disk, File, Io, OpenMode};
@@ -22,52 +22,22 @@ pub(super) async fn read(disk: &impl Disk, log_dir: &Path) -> io::Result<Content
     }
 }
 
-/// See [`Token::all`].
-pub(super) fn tokens(files: &[Listed], counts_copies: bool) -> Vec<Token> {
-    Token::all(files.iter().map(|it| it.name.as_str()), counts_copies)
-}
-
-/// The highest recovery point that holds without the journal: the last segment's base offset.
-pub(in crate::storage) fn unjournaled_end(files: &[Listed]) -> i64 {
-    let base = |file: &Listed| match FileName::parse(&file.name)? {
-        (FileName::Log(base), None) => Some(base),
-        _ => None,
-    };
-    files.iter().filter_map(base).max().unwrap_or(0)
-}
-
-/// Durably restores the segments in `dir`.
-pub(super) async fn restore(
-    disk: &impl Disk,
-    dir: &Path,
-    contents: &Contents,
-    tokens: &[Token],
-) -> io::Result<()> {
-    for &token in tokens {
-        let writes = journal::replay(contents.entries(), token);
-        let segments: Vec<_> = writes.chunk_by(|a, b| a.segment == b.segment).collect();
-        for writes in segments {
+/// Changes the partition directory `dir`.
+pub(super) async fn perform<I: Io>(io: &I, dir: &Path, op: FileOp) -> io::Result<()> {
+    match op {
+        FileOp::Restore(segment, writes) => {
             marks::JOURNAL_REPLAYED.reach();
-            let path = dir.join(FileName::Log(writes[0].segment).to_string());
-            let file = match disk.open(&path, OpenMode::ReadWrite).await {
-                // The operator has deleted the segment.
-                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            let path = dir.join(FileName::Log(segment).to_string());
+            let file = match io.disk().open(&path, OpenMode::ReadWrite).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
                 opened => opened?,
             };
             for write in writes {
-                file.write_at(write.position, write.pieces.clone()).await?;
+                file.write_at(write.position, write.pieces).await?;
             }
-            file.sync_data().await?;
+            file.sync_data().await
         }
+        FileOp::Remove(name) => remove_if_exists(io, &dir.join(name)).await,
+        FileOp::SyncDir => io.disk().sync_dir(dir).await,
     }
-    Ok(())
-}
-
-/// Durably voids the entries of these tokens.
-pub(super) async fn remove_tokens<I: Io>(io: &I, dir: &Path, tokens: &[Token]) -> io::Result<()> {
-    for token in tokens {
-        remove_if_exists(io, &dir.join(token.copy_name())).await?;
-        remove_if_exists(io, &dir.join(token.file_name())).await?;
-    }
-    io.disk().sync_dir(dir).await
 }

@@ -16,7 +16,7 @@ use futures_util::{
 use ottla_core::{
     log::remote::{
         Action, Corrupt, Entry, Found, Input, Inspected, Inspection, Manifest, PartitionKey,
-        RemoteLogManager, RemoteSegment, Stop, Upload,
+        RemoteLogManager, RemoteSegment, Restore, RestoreStep, Stop, Upload,
         changes::Change,
         claim::{Access, Claim, Intent},
         names,
@@ -32,9 +32,6 @@ use crate::storage::{PartitionHandle, Shared, Storage};
 /// The back-off after a failure doubles between these bounds.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-
-/// The producer snapshots that a follower tries before it loads the manifest again.
-const RESTART_POINTS_MAX: usize = 16;
 
 /// The least time between two checks of a stopped partition.
 const STOPPED_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -461,42 +458,26 @@ impl<I: Io> Job<I> {
         offset: i64,
         is_overdue: bool,
     ) -> Option<(i64, Option<Bytes>)> {
-        // An earlier leader's manifest may have records that this leader lacks.
-        let loaded = self.load().await.ok()?;
+        let mut restore = Restore::new(self.load().await.ok()?, epoch, offset);
         let store = &self.remote.store;
-        let Some((manifest, start_max)) = loaded.for_follower(epoch) else {
-            if is_overdue {
-                let why = io::Error::other("the leader has not written its manifest to this store");
-                store.report(
-                    Operation::Load,
-                    &names::in_partition(self.key, names::MANIFEST),
-                    why,
-                );
-            }
-            return None;
-        };
-        if offset > start_max {
-            return Some((start_max, None));
-        }
-        let Some(mut segment) = manifest.restart_point(offset) else {
-            return Some((offset, None));
-        };
-        // A later segment serves as well as a damaged or missing one.
-        for _ in 0..RESTART_POINTS_MAX {
-            let (name, end) = (
-                names::in_partition(self.key, &segment.name()),
-                segment.offsets().end,
-            );
-            if let Ok(snapshot) = store.get_range(&name, segment.snapshot_range()).await {
-                match RemoteSegment::check_snapshot(&snapshot) {
-                    Ok(()) => return Some((end, Some(snapshot))),
-                    Err(corrupt) => {
-                        drop(store.report(Operation::Fetch, &name, io::Error::other(corrupt)))
+        loop {
+            match restore.step() {
+                RestoreStep::Read(segment) => {
+                    let name = names::in_partition(self.key, &segment.name());
+                    let read = store.get_range(&name, segment.snapshot_range()).await;
+                    if let Some(corrupt) = restore.on_read(read.ok()) {
+                        store.report(Operation::Fetch, &name, io::Error::other(corrupt));
                     }
                 }
+                RestoreStep::Done(offset, snapshot) => return Some((offset, snapshot)),
+                RestoreStep::Stale if is_overdue => {
+                    let why = "the leader has not written its manifest to this store";
+                    let name = names::in_partition(self.key, names::MANIFEST);
+                    store.report(Operation::Load, &name, io::Error::other(why));
+                    return None;
+                }
+                RestoreStep::Stale | RestoreStep::Retry => return None,
             }
-            segment = manifest.restart_point(end + 1)?;
         }
-        None
     }
 }

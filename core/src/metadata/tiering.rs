@@ -2,33 +2,43 @@
 
 use alloc::{format, string::String};
 
-use bytes::Bytes;
-use ottla_wire::Uuid;
+use ottla_wire::{Str, Uuid};
 
-use super::{KAFKA_METADATA_TOPIC, RemoteConfig};
+use super::{ConfigResource, MetadataImage, ResourceType, TopicImage};
 use crate::{
     config::Layers,
-    metadata::{MetadataImage, TopicImage},
+    log::remote::{
+        KAFKA_METADATA_TOPIC, PartitionKey, RemoteConfig,
+        ledger::{self, Ledger, Topics},
+    },
 };
 
-/// The contents of a topic's marker. The topic must exist at this metadata offset.
-#[deprecated(note = "the metadata records which topics are tiered")]
-#[must_use]
-pub fn marker(metadata_offset: i64) -> Bytes {
-    format!("{metadata_offset}\n").into()
+const _: () = assert!(ledger::RESOURCE_TYPE == ResourceType::Broker as i8);
+
+impl<'a> Ledger<'a> {
+    /// Reads the ledger of `image`.
+    #[must_use]
+    pub fn of(image: &'a MetadataImage) -> Self {
+        let values = image.configs(&ConfigResource {
+            kind: ResourceType::Broker,
+            name: Str::from_static(ledger::BROKER),
+        });
+        Self {
+            topics: image,
+            values,
+        }
+    }
 }
 
-/// Whether the topic with this marker has been deleted. `image` includes `applied_offset`. A broker
-/// whose metadata is older than the marker cannot tell a deleted topic from a new one.
-#[deprecated(note = "a marker does not prove which cluster wrote it")]
-#[must_use]
-pub fn is_deleted(image: &MetadataImage, applied_offset: i64, topic: Uuid, marker: &[u8]) -> bool {
-    let text = str::from_utf8(marker)
-        .ok()
-        .and_then(|it| it.strip_suffix('\n'));
-    let existed_at = text.and_then(|it| it.parse::<i64>().ok());
-    existed_at.is_some_and(|it| (0..=applied_offset).contains(&it))
-        && image.topic_by_id(topic).is_none()
+impl Topics for MetadataImage {
+    fn exists(&self, topic: Uuid) -> bool {
+        self.topic_by_id(topic).is_some()
+    }
+
+    fn leader(&self, (topic, index): PartitionKey) -> Option<(i32, i32)> {
+        let partition = self.topic_by_id(topic)?.partition(index)?;
+        Some((partition.leader()?, partition.leader_epoch))
+    }
 }
 
 /// Whether this broker deletes the objects of deleted topics. Two that do so at once do no harm.
@@ -128,16 +138,5 @@ pub(crate) mod tests {
                 .unwrap_err()
                 .contains("Apache Kafka's")
         );
-    }
-
-    #[test]
-    #[expect(deprecated, reason = "released functions keep working")]
-    fn unknown_topic_is_deleted_only_if_the_metadata_has_reached_its_marker() {
-        let (image, topic) = (MetadataImage::new(), Uuid::from_parts(7, 7));
-        assert!(is_deleted(&image, 40, topic, &marker(40)));
-        assert!(!is_deleted(&image, 39, topic, &marker(40)));
-        for damaged in [&b""[..], b"4", b"-1\n", b"\xff\n"] {
-            assert!(!is_deleted(&image, 40, topic, damaged));
-        }
     }
 }

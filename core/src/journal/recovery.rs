@@ -1,0 +1,147 @@
+//! Makes a partition directory independent of the journal: by a release, or by a replay.
+//!
+//! A token goes only after the segments durably have its entries. The driver performs the steps in
+//! order, and stops at the first error. A later attempt starts again from a new listing.
+//!
+//! | a [`Replayer`] finds | the segments | the tokens | the log |
+//! |---|---|---|---|
+//! | no valid token | stay | go | opens |
+//! | all entries, or a [`Defect`] that is no loss | are restored | go | is recovered |
+//! | a loss, which the driver has accepted | are restored | stay as evidence | has lost its tail |
+//! | any other loss | stay | stay | does not open |
+
+use alloc::{string::String, vec::Vec};
+
+use super::{Contents, Defect, Release, Replay, Token, replay};
+use crate::log::{FileName, Listed};
+
+/// An operation on a partition directory.
+#[derive(Debug)]
+pub enum FileOp {
+    /// Write to this segment and sync it, unless the operator has deleted it.
+    Restore(i64, Vec<Replay>),
+    /// Remove this file if it exists.
+    Remove(String),
+    /// Sync the directory.
+    SyncDir,
+}
+
+/// One step of a release or a replay.
+#[derive(Debug)]
+pub enum Step {
+    /// Sync this open segment, and report that to the journal.
+    SyncSegment(i64),
+    /// Change the directory.
+    File(FileOp),
+    /// Call [`Journal::remove`](super::Journal::remove).
+    Leave,
+}
+
+impl Release {
+    /// The steps of the release, or `None` if it needs a [`Replayer`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn steps(self) -> Option<Vec<Step>> {
+        match self {
+            Self::Done => Some(Vec::new()),
+            Self::Token { token, segment } => {
+                let sync = segment.map(Step::SyncSegment).into_iter();
+                Some(sync.chain(leave(&[token], true)).collect())
+            }
+            Self::Replay => None,
+        }
+    }
+}
+
+/// The replay of one partition, which is the first phase of its recovery.
+#[derive(Debug)]
+pub struct Replayer<'a> {
+    files: &'a [Listed],
+    pub(super) tokens: Vec<Token>,
+    is_lost: bool,
+}
+
+impl<'a> Replayer<'a> {
+    /// `files` lists the partition's directory. See [`Token::all`] for the guard.
+    #[must_use]
+    pub fn new(files: &'a [Listed], is_guard_whole: bool) -> Self {
+        let tokens = Token::all(files.iter().map(|it| it.name.as_str()), is_guard_whole);
+        Self {
+            files,
+            tokens,
+            is_lost: false,
+        }
+    }
+
+    /// Whether the partition depends on the journal, and so was not closed cleanly.
+    #[must_use]
+    pub fn has_tokens(&self) -> bool {
+        !self.tokens.is_empty()
+    }
+
+    /// Why the journal may lack entries for the partition.
+    #[must_use]
+    pub fn defect(&self, contents: &Contents) -> Option<Defect> {
+        contents.defect(&self.tokens)
+    }
+
+    /// Lets the log open without its tail. Lowers the recovery point, and returns the former one.
+    pub fn accept_loss(&mut self, recovery_point: &mut i64) -> i64 {
+        self.is_lost = true;
+        let lowered = unjournaled_end(self.files).min(*recovery_point);
+        core::mem::replace(recovery_point, lowered)
+    }
+
+    /// The steps of the replay. `is_guarded` says whether any part of the guard may exist.
+    ///
+    /// # Errors
+    /// If `contents` show a loss that was not accepted.
+    pub fn steps(&self, contents: &Contents, is_guarded: bool) -> Result<Vec<Step>, Defect> {
+        let restore = self.restore(contents).into_iter().map(Step::File);
+        match self.defect(contents) {
+            _ if self.is_lost => Ok(restore.collect()),
+            Some(defect) if defect.is_loss() => Err(defect),
+            _ => Ok(restore.chain(discard(self.files, is_guarded)).collect()),
+        }
+    }
+
+    pub(super) fn restore(&self, contents: &Contents) -> Vec<FileOp> {
+        let mut ops = Vec::new();
+        for &token in &self.tokens {
+            let writes = replay(contents.entries(), token);
+            let segments = writes.chunk_by(|a, b| a.segment == b.segment);
+            ops.extend(segments.map(|it| FileOp::Restore(it[0].segment, it.to_vec())));
+        }
+        ops
+    }
+}
+
+/// The steps that void all entries of the partition with these files, without a replay.
+#[must_use]
+pub fn discard(files: &[Listed], is_guarded: bool) -> Vec<Step> {
+    leave(&Replayer::new(files, true).tokens, is_guarded).collect()
+}
+
+fn leave(tokens: &[Token], is_guarded: bool) -> impl Iterator<Item = Step> {
+    // An earlier attempt may have removed a token file without syncing that.
+    let ops = remove(tokens).filter(move |_| is_guarded || !tokens.is_empty());
+    ops.map(Step::File).chain([Step::Leave])
+}
+
+/// Durably voids the entries of these tokens.
+pub(super) fn remove(tokens: &[Token]) -> impl Iterator<Item = FileOp> {
+    let names = tokens
+        .iter()
+        .flat_map(|it| [it.copy_name(), it.file_name()]);
+    names.map(FileOp::Remove).chain([FileOp::SyncDir])
+}
+
+/// The highest recovery point that holds without the journal: the last segment's base offset.
+#[must_use]
+pub fn unjournaled_end(files: &[Listed]) -> i64 {
+    let base = |file: &Listed| match FileName::parse(&file.name)? {
+        (FileName::Log(base), None) => Some(base),
+        _ => None,
+    };
+    files.iter().filter_map(base).max().unwrap_or(0)
+}

@@ -1,0 +1,153 @@
+//! Releases and replays, with a power loss after each of their steps.
+
+use alloc::string::String;
+
+use super::*;
+use crate::{
+    ids::TopicPartition,
+    journal::{
+        offline::{OfflineReplay, OfflineStep},
+        recovery::{FileOp, Replayer, Step},
+    },
+    log::Listed,
+};
+
+/// A partition directory. A removal may take effect at once, but is certain only after a sync.
+struct Directory<'a> {
+    segment: Segment,
+    journal: &'a Contents,
+    names: Vec<String>,
+    may_have_token: bool,
+}
+
+impl<'a> Directory<'a> {
+    fn new(segment: &Segment, journal: &'a Contents) -> Self {
+        let names = segment
+            .token
+            .iter()
+            .flat_map(|it| [it.file_name(), it.copy_name()]);
+        Self {
+            segment: segment.clone(),
+            journal,
+            names: names.collect(),
+            may_have_token: segment.token.is_some(),
+        }
+    }
+
+    fn list(&self) -> Vec<Listed> {
+        self.names
+            .iter()
+            .cloned()
+            .map(|name| Listed { name, len: 0 })
+            .collect()
+    }
+
+    fn perform(&mut self, step: Step) {
+        let segment = &mut self.segment;
+        match step {
+            Step::SyncSegment(_) => segment.durable.clone_from(&segment.cached),
+            Step::File(FileOp::Restore(_, writes)) => {
+                for it in writes {
+                    put(&mut segment.durable, it.position, &it.pieces.concat());
+                }
+            }
+            Step::File(FileOp::Remove(name)) => {
+                self.names.retain(|it| *it != name);
+                segment.token = None;
+            }
+            Step::File(FileOp::SyncDir) => self.may_have_token = !self.names.is_empty(),
+            Step::Leave => assert!(!self.may_have_token, "a token outlasts its entries"),
+        }
+    }
+
+    fn is_whole(&self) -> bool {
+        let it = &self.segment;
+        it.restored(self.journal)
+            .starts_with(&it.cached[..it.acknowledged])
+    }
+}
+
+fn after(ops: &[Op]) -> Model {
+    let mut model = journaling();
+    ops.iter().for_each(|op| model.apply(op));
+    model
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn each_step_of_a_release_or_a_replay_keeps_acknowledged_bytes(
+        ops in proptest::collection::vec(op(), 0..200),
+    ) {
+        let mut model = after(&ops);
+        let journal = parse(&model.file);
+        for (id, segment) in (0..).zip(&model.segments) {
+            let files = Directory::new(segment, &journal).list();
+            let replay = Replayer::new(&files, id == 0).steps(&journal, false).unwrap();
+            for steps in [replay, model.journal.begin_release(id).steps().unwrap()] {
+                let mut directory = Directory::new(segment, &journal);
+                for step in steps {
+                    directory.perform(step);
+                    prop_assert!(directory.is_whole());
+                }
+                prop_assert!(!directory.may_have_token);
+            }
+        }
+    }
+
+    #[test]
+    fn offline_replay_gives_up_entries_only_if_the_loss_is_accepted(
+        ops in proptest::collection::vec(op(), 0..200),
+        [is_missing, accepts_loss, has_absent] in any::<[bool; 3]>(),
+    ) {
+        let (model, name) = (after(&ops), TopicPartition::new("t", 0));
+        let (journal, points) = (parse(&model.file), [(("t".into(), 0), 9)].into());
+        let found = if is_missing { Contents::default() } else { parse(&model.file) };
+        let mut replay = OfflineReplay::new(found, points, accepts_loss);
+        let mut directory = Directory::new(&model.segments[0], &journal);
+        for op in replay.restore(&name, "t-0", Replayer::new(&directory.list(), true)) {
+            directory.perform(Step::File(op));
+        }
+        let is_lost = is_missing && directory.may_have_token;
+        let (steps, result) = replay.finish(false, has_absent.then_some(name).as_slice());
+        prop_assert_eq!(result.is_incomplete, !accepts_loss && (is_lost || has_absent));
+        let (mut is_clean, mut is_lowered, mut has_journal) = (true, false, true);
+        for step in steps {
+            match step {
+                OfflineStep::MarkUnclean => is_clean = false,
+                OfflineStep::WritePoints(points) => is_lowered = points.values().eq([&0]),
+                OfflineStep::Partition(_, op) => {
+                    prop_assert!(!is_clean && (is_lowered || !is_lost));
+                    directory.perform(Step::File(op));
+                }
+                OfflineStep::RemoveJournal => has_journal = false,
+            }
+            prop_assert!(has_journal || !directory.may_have_token);
+            prop_assert!(directory.is_whole() || is_lost && accepts_loss);
+        }
+        prop_assert_eq!(has_journal, result.is_incomplete);
+    }
+}
+
+#[test]
+fn a_replay_keeps_the_tokens_of_a_missing_journal() {
+    let missing = Contents::default();
+    let files = Directory::new(&journaling().segments[0], &missing).list();
+    let (mut replayer, mut point) = (Replayer::new(&files, true), 9);
+    assert_eq!(replayer.steps(&missing, true).err(), Some(Defect::Missing));
+    assert_eq!((replayer.accept_loss(&mut point), point), (9, 0));
+    assert!(replayer.steps(&missing, true).unwrap().is_empty());
+}
+
+#[test]
+fn a_frame_voids_a_cached_scan_and_a_running_one() {
+    let mut model = after(&[Op::Write(0, 100), Op::Begin(0), Op::TakeFrame]);
+    let start = model.journal.scanned().unwrap_err();
+    model.journal.on_scanned(start, Contents::default());
+    assert!(model.journal.scanned().is_ok());
+    model.apply(&Op::EndFrame(false));
+    assert!(model.journal.scanned().is_err());
+    model.journal.on_scanned(start, Contents::default());
+    assert!(model.journal.scanned().is_err());
+}
