@@ -11,7 +11,7 @@
 use std::time::{Duration, Instant};
 
 use ottla_core::{
-    group::{Client, GroupConfig, GroupShard, Input, Output, Request, Ticket, modern},
+    group::{Client, GroupConfig, GroupShard, Input, Output, Request, Ticket, server_assigned},
     time::Now,
 };
 use ottla_wire::{Uuid, messages::ConsumerGroupHeartbeatRequest};
@@ -20,7 +20,13 @@ const MEMBERS: usize = 1000;
 const TOPICS: u64 = 100;
 
 /// Lets a member join, and commits the records.
-fn join(shard: &mut GroupShard, now: Now, topics: &modern::Topics, member: usize, assignor: &str) {
+fn join(
+    shard: &mut GroupShard,
+    now: Now,
+    topics: &server_assigned::Topics,
+    member: usize,
+    assignor: &str,
+) {
     let request = ConsumerGroupHeartbeatRequest {
         group_id: "group".into(),
         member_id: format!("member-{member}").into(),
@@ -30,7 +36,8 @@ fn join(shard: &mut GroupShard, now: Now, topics: &modern::Topics, member: usize
         topic_partitions: Some(Vec::new()),
         ..Default::default()
     };
-    let request = Request::Modern(modern::Request::ConsumerHeartbeat(request, None).into());
+    let request =
+        Request::Modern(server_assigned::Request::ConsumerHeartbeat(request, None).into());
     let mut inputs = vec![Input::Request {
         ticket: Ticket(0),
         client: Client::default(),
@@ -59,7 +66,7 @@ fn main() {
         let (mut shard, mut now, mut topics) = (
             GroupShard::new(GroupConfig::default()),
             Now::default(),
-            modern::Topics::default(),
+            server_assigned::Topics::default(),
         );
         for topic in 0..TOPICS {
             topics.insert(

@@ -1,18 +1,19 @@
 //! DescribeGroups, ListGroups and DeleteGroups.
 
-use alloc::{collections::BTreeSet, vec::Vec};
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 use ottla_wire::Str;
 
 use super::{
     Output, Ticket,
+    appends::{Change, Completion},
     classic::GroupState,
     request::{
         GroupDescription, GroupError, GroupListing, ListGroups, MemberDescription, Response,
     },
     shard::{Group, GroupShard, Membership},
-    writes::{Change, Completion},
+    tombstones,
 };
 use crate::time::Now;
 
@@ -107,23 +108,13 @@ impl GroupShard {
             },
             None => return reject(ticket, GroupError::GroupIdNotFound, out),
         };
-        let mut changes: Vec<Change> = self
-            .offsets_to_delete(&id)
-            .into_iter()
-            .map(|(topic, partition)| Change::Offset {
-                group: id.clone(),
-                topic,
-                partition,
-                stored: None,
-            })
-            .collect();
+        let mut changes = tombstones::of_group(&self.offsets, &self.appends, &id);
         changes.push(Change::Group {
             group: id.clone(),
             value: None,
         });
         if let Some(group) = self.groups.get_mut(&id).and_then(Group::classic_mut) {
-            group.pending_join.clear();
-            group.transition(GroupState::Dead, now.wall);
+            group.start_deletion(now.wall);
         }
         self.append_in_parts(
             now,
@@ -135,30 +126,6 @@ impl GroupShard {
             },
             out,
         );
-    }
-
-    /// Every partition with an offset in the group, including offsets in flight and in open
-    /// transactions.
-    fn offsets_to_delete(&self, id: &Str) -> BTreeSet<(Str, i32)> {
-        let durable = self.offsets.of(id).iter().flat_map(|(topic, partitions)| {
-            partitions
-                .keys()
-                .map(move |partition| (topic.clone(), *partition))
-        });
-        let in_flight = self.pending_changes().filter_map(|change| match change {
-            Change::Offset {
-                group,
-                topic,
-                partition,
-                stored: Some(_),
-            } if group == id => Some((topic.clone(), *partition)),
-            _ => None,
-        });
-        let open = self
-            .offsets
-            .pending_of(id)
-            .map(|(topic, partition)| (topic.clone(), partition));
-        durable.chain(in_flight).chain(open).collect()
     }
 }
 

@@ -1,8 +1,13 @@
 //! The state and membership of a classic group.
 //!
-//! `join`, `rebalance` and `sync` apply requests and timeouts to this state. The protocol is the
-//! one that Kafka clients have used since 0.9, with static members (KIP-345) and required member
-//! ids (KIP-394).
+//! A [`Rebalancer`] applies requests and timeouts to this state. The protocol is the one that Kafka
+//! clients have used since 0.9, with static members (KIP-345) and required member ids (KIP-394).
+
+mod dispatch;
+mod join;
+mod rebalance;
+mod rebalancer;
+mod sync;
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -13,14 +18,17 @@ use bytes::Bytes;
 use ottla_wire::Str;
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::join::Replacement;
+use self::rebalancer::Rebalancer;
 use super::{
     member::{Member, is_newer},
     request::{GroupError, JoinedMember, Protocol},
     subscription::subscribed_topics,
+    timer::Timers,
 };
 use crate::{
     marks,
-    time::{Duration, Instant, Timestamp},
+    time::{Duration, Instant, Now, Timestamp},
 };
 
 /// The protocol type of consumers. The broker parses member metadata only for this type.
@@ -95,19 +103,19 @@ pub(super) struct ClassicGroup {
     /// Member id by `group.instance.id`.
     static_members: BTreeMap<Str, Str>,
     /// Member ids returned with MEMBER_ID_REQUIRED and not yet used to join (KIP-394).
-    pub(super) pending_join: BTreeSet<Str>,
+    pending_join: BTreeSet<Str>,
     /// Members of this generation that have not sent SyncGroup.
-    pub(super) pending_sync: BTreeSet<Str>,
+    pending_sync: BTreeSet<Str>,
     /// The number of members that support each protocol.
     supported: BTreeMap<Str, usize>,
     /// The topics that the members subscribe to, or `None` if unknown.
     pub(super) subscribed: Option<BTreeSet<Str>>,
     /// Whether a member joined during the initial delay, which extends the delay.
-    pub(super) new_member_added: bool,
+    new_member_added: bool,
     /// The current initial rebalance delay, and the time remaining for extensions.
-    pub(super) initial_delay: (Duration, Duration),
+    initial_delay: (Duration, Duration),
     /// The generation whose assignment is being written.
-    pub(super) assigning: Option<i32>,
+    assigning: Option<i32>,
 }
 
 impl ClassicGroup {
@@ -164,19 +172,46 @@ impl ClassicGroup {
         self.state
     }
 
-    pub(super) fn previous_state(&self) -> GroupState {
-        self.previous
+    fn is_in_initial_delay(&self) -> bool {
+        self.is(GroupState::PreparingRebalance) && self.previous == GroupState::Empty
+    }
+
+    fn is_past_join_phase(&self) -> bool {
+        self.is(GroupState::CompletingRebalance) || self.is(GroupState::Stable)
+    }
+
+    /// Whether the group has neither a member nor a pending one, and is not being deleted.
+    pub(super) fn is_vacant(&self) -> bool {
+        self.is(GroupState::Empty) && self.pending_join.is_empty()
+    }
+
+    pub(super) fn is_assigning(&self) -> bool {
+        self.assigning.is_some()
+    }
+
+    /// Restarts the sessions after the broker has stalled. New members do not heartbeat yet, and
+    /// keep their join timeout.
+    pub(super) fn on_pause(&mut self, now: Now, id: &Str, timers: &mut Timers) {
+        for member in self.members.values_mut().filter(|it| !it.is_new) {
+            member.renew_session(now, id, timers);
+            member.may_lack_id = true;
+        }
     }
 
     pub(super) fn is(&self, state: GroupState) -> bool {
         self.state == state
     }
 
-    pub(super) fn transition(&mut self, next: GroupState, now: Timestamp) {
+    fn transition(&mut self, next: GroupState, now: Timestamp) {
         debug_assert!(self.state.may_become(next), "{:?} -> {next:?}", self.state);
         self.previous = self.state;
         self.state = next;
         self.state_since = Some(now);
+    }
+
+    pub(super) fn start_deletion(&mut self, now: Timestamp) {
+        self.pending_join.clear();
+        self.transition(GroupState::Dead, now);
     }
 
     /// Restores the group after a failed deletion.
@@ -199,7 +234,7 @@ impl ClassicGroup {
         self.members.len()
     }
 
-    pub(super) fn has_member(&self, id: &str) -> bool {
+    fn has_member(&self, id: &str) -> bool {
         self.members.contains_key(id)
     }
 
@@ -207,11 +242,11 @@ impl ClassicGroup {
         self.members.get(id)
     }
 
-    pub(super) fn member_mut(&mut self, id: &str) -> Option<&mut Member> {
+    fn member_mut(&mut self, id: &str) -> Option<&mut Member> {
         self.members.get_mut(id)
     }
 
-    pub(super) fn static_member_id(&self, instance: &str) -> Option<&Str> {
+    fn static_member_id(&self, instance: &str) -> Option<&Str> {
         self.static_members.get(instance)
     }
 
@@ -219,7 +254,7 @@ impl ClassicGroup {
         self.leader.as_ref().is_some_and(|leader| *leader == *id)
     }
 
-    pub(super) fn leader_or_empty(&self) -> Str {
+    fn leader_or_empty(&self) -> Str {
         self.leader.clone().unwrap_or_default()
     }
 
@@ -229,14 +264,14 @@ impl ClassicGroup {
             .is_some_and(|kind| *kind == *CONSUMER)
     }
 
-    pub(super) fn awaiting_join_count(&self) -> usize {
+    fn awaiting_join_count(&self) -> usize {
         self.members
             .values()
             .filter(|m| m.awaiting_join.is_some())
             .count()
     }
 
-    pub(super) fn has_all_joined(&self) -> bool {
+    fn has_all_joined(&self) -> bool {
         self.pending_join.is_empty() && self.members.values().all(|m| m.awaiting_join.is_some())
     }
 
@@ -253,7 +288,7 @@ impl ClassicGroup {
 
     /// Adds a member. The caller has checked that its protocols are supported and its ids are
     /// unused.
-    pub(super) fn add(&mut self, member: Member, protocol_type: &Str) {
+    fn add(&mut self, member: Member, protocol_type: &Str) {
         if self.members.is_empty() {
             self.protocol_type = Some(protocol_type.detach());
         }
@@ -266,7 +301,7 @@ impl ClassicGroup {
     }
 
     /// Removes a member. If it was the leader, the first remaining member becomes leader.
-    pub(super) fn remove(&mut self, id: &str) -> Option<Member> {
+    fn remove(&mut self, id: &str) -> Option<Member> {
         let removed = self.members.remove(id);
         if let Some(member) = &removed {
             self.unindex(member);
@@ -282,13 +317,13 @@ impl ClassicGroup {
     /// Whether the member joined on a connection accepted after `connected`. A JoinGroup on the
     /// older connection is then a delayed request from a previous instance, and must not fence its
     /// successor (KAFKA-20985).
-    pub(super) fn joined_on_newer_connection(&self, id: &str, connected: Instant) -> bool {
+    fn joined_on_newer_connection(&self, id: &str, connected: Instant) -> bool {
         let since = self.member(id).and_then(|member| member.connected);
         since.is_some_and(|since| since > connected)
     }
 
     /// Gives a static member a new member id. Returns the old member with its waiting requests.
-    pub(super) fn replace_static(&mut self, old: &str, new: &Str) -> Option<Member> {
+    fn replace_static(&mut self, old: &str, new: &Str) -> Option<Member> {
         let replaced = self.members.remove(old)?;
         let mut member = replaced.clone();
         member.id = new.clone();
@@ -310,7 +345,7 @@ impl ClassicGroup {
     }
 
     /// Updates a member from its JoinGroup request.
-    pub(super) fn update(
+    fn update(
         &mut self,
         id: &str,
         protocols: Vec<Protocol>,
@@ -353,7 +388,7 @@ impl ClassicGroup {
     }
 
     /// Whether a member with these protocols is compatible with the group.
-    pub(super) fn supports(&self, protocol_type: &str, protocols: &[Protocol]) -> bool {
+    fn supports(&self, protocol_type: &str, protocols: &[Protocol]) -> bool {
         if self.members.is_empty() {
             return !protocol_type.is_empty() && !protocols.is_empty();
         }
@@ -384,7 +419,7 @@ impl ClassicGroup {
     }
 
     /// Ensures that the leader is a member that has rejoined. Returns false if no member has.
-    pub(super) fn elect_joined_leader(&mut self) -> bool {
+    fn elect_joined_leader(&mut self) -> bool {
         let leader = self.leader.as_ref().and_then(|id| self.members.get(id));
         if leader.is_some_and(|m| m.awaiting_join.is_some()) {
             return true;
@@ -399,7 +434,7 @@ impl ClassicGroup {
     }
 
     /// Starts the next generation with the current members.
-    pub(super) fn init_next_generation(&mut self, now: Timestamp) {
+    fn init_next_generation(&mut self, now: Timestamp) {
         // Wrap to 1, because a generation must not be negative.
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         self.protocol_name = self.select_protocol();
@@ -438,7 +473,7 @@ impl ClassicGroup {
     }
 
     /// The members with their metadata for the selected protocol.
-    pub(super) fn joined_members(&self) -> Vec<JoinedMember> {
+    fn joined_members(&self) -> Vec<JoinedMember> {
         let protocol = self.protocol_name.clone().unwrap_or_default();
         self.members
             .values()
@@ -455,11 +490,7 @@ impl ClassicGroup {
     /// A librdkafka static member resets its member id after a session timeout without responses.
     /// If the coordinator caused that, the member has not been replaced. UNKNOWN_MEMBER_ID makes it
     /// rejoin, whereas FENCED_INSTANCE_ID would be fatal (KIP-345).
-    pub(super) fn validate_member(
-        &self,
-        member_id: &str,
-        instance: Option<&Str>,
-    ) -> Result<(), GroupError> {
+    fn validate_member(&self, member_id: &str, instance: Option<&Str>) -> Result<(), GroupError> {
         if let Some(instance) = instance {
             let holder = self.static_members.get(instance);
             let holder = holder.ok_or(GroupError::UnknownMemberId)?;
@@ -508,7 +539,7 @@ impl ClassicGroup {
         Ok(())
     }
 
-    pub(super) fn set_assignment(&mut self, mut of: impl FnMut(&Str) -> Bytes) {
+    fn set_assignment(&mut self, mut of: impl FnMut(&Str) -> Bytes) {
         for member in self.members.values_mut() {
             member.assignment = of(&member.id);
         }

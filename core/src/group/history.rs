@@ -50,16 +50,12 @@ pub(crate) struct GroupView {
 impl Summary {
     fn of(group: &Group) -> Self {
         let (kind, state, members) = group.summary();
-        let generation = match &group.membership {
-            Membership::Classic(it) => it.generation,
-            Membership::Modern(it) => it.epoch,
-        };
         Self {
             kind,
             state,
             members,
-            generation,
-            rebalances: group.rebalances,
+            generation: group.generation(),
+            rebalances: group.rebalances.count(),
         }
     }
 
@@ -112,7 +108,7 @@ impl GroupView {
         Some(Self {
             summary: Summary::of(group),
             members,
-            last_rebalance: group.last_rebalance.clone(),
+            last_rebalance: group.rebalances.last().cloned(),
         })
     }
 

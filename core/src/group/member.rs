@@ -6,10 +6,10 @@ use bytes::Bytes;
 use ottla_wire::{Str, Uuid};
 use serde::{Deserialize, Serialize};
 
-use super::{Ticket, request::Protocol};
+use super::{Ticket, request::Protocol, shard::millis, timer::Timers};
 use crate::{
     limits::GROUP_MEMBER_ID_PREFIX_MAX,
-    time::{Instant, Timestamp},
+    time::{Instant, Now, Timestamp},
 };
 
 /// A group member and its waiting requests.
@@ -72,6 +72,11 @@ pub(super) fn is_newer(id: &str, than: &str) -> bool {
 }
 
 impl Member {
+    /// Restarts the session timeout.
+    pub(super) fn renew_session(&self, now: Now, group: &Str, timers: &mut Timers) {
+        timers.set_session(now, group, &self.id, millis(self.session_timeout_ms));
+    }
+
     pub(super) fn is_static(&self) -> bool {
         self.group_instance_id.is_some()
     }

@@ -4,7 +4,18 @@
 //! classic protocol (JoinGroup, SyncGroup, Heartbeat and LeaveGroup, with KIP-345, KIP-394, KIP-559
 //! and KIP-814), offset expiry (KIP-211) and offset deletion (KIP-496). It writes Kafka's record
 //! formats, so either Ottla or Kafka can rebuild the state from the log. Consumer, share and
-//! streams groups are in [`modern`].
+//! streams groups are in [`server_assigned`].
+//!
+//! The shard routes inputs between these components:
+//!
+//! | component | responsibility |
+//! | --- | --- |
+//! | `ClassicGroup`, through a `Rebalancer` | the members and generations of one classic group |
+//! | `ModernGroup`, with a `WriteQueue` | the members and epochs of one server-assigned group |
+//! | `OffsetStore` | the durable offsets; `tombstones` decides which are deleted |
+//! | `Appends` | the appends in flight, and the requests that wait for them |
+//! | `Timers` | all deadlines |
+//! | `Load` | what waits for the end of loading |
 //!
 //! Classic membership changes apply immediately in memory, because clients tolerate a coordinator
 //! that loses a rebalance. Offsets, assignments and deletions are first emitted as
@@ -26,30 +37,29 @@ use crate::{
 };
 
 mod admin;
+mod appends;
 mod classic;
 mod config;
 pub(crate) mod history;
 mod invariants;
-mod join;
 mod member;
-pub mod modern;
 mod monitoring;
 mod offset_store;
 mod offsets;
 pub(crate) mod probe;
-mod rebalance;
 mod records;
 pub(crate) mod redact;
 mod replay;
 pub mod request;
 mod runtime;
+pub mod server_assigned;
 mod shard;
 mod stale_commits;
 mod subscription;
-mod sync;
 #[cfg(test)]
 mod tests;
 mod timer;
+mod tombstones;
 mod transactional;
 mod writes;
 
@@ -58,6 +68,9 @@ pub use config::GroupConfig;
 pub use monitoring::GroupStatus;
 pub use records::{OFFSETS_TOPIC, partition_for};
 pub use request::{AppendFailure, GroupError, ListGroups, Request, Response};
+/// An alias of [`server_assigned`].
+#[doc(no_inline)]
+pub use server_assigned as modern;
 pub use shard::GroupShard;
 pub use timer::TimerReason;
 
@@ -135,7 +148,7 @@ pub enum Input {
     /// The settings changed.
     Config(GroupConfig),
     /// The settings of modern groups changed.
-    Settings(Arc<modern::Settings>),
+    Settings(Arc<server_assigned::Settings>),
     /// The maximum size of a batch, excluding its header. An [`Output::Append`] exceeds it only if
     /// its records must be atomic. The default and the cap is
     /// [`GROUP_APPEND_BYTES_MAX`](crate::limits::GROUP_APPEND_BYTES_MAX).

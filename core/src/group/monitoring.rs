@@ -65,16 +65,37 @@ impl From<Reason> for Cause {
     }
 }
 
-impl Group {
-    /// Counts and logs the start of a rebalance.
-    pub(super) fn report_rebalance(&mut self, now: Timestamp, id: &str, cause: &Cause) {
+/// The rebalances that have started since the shard loaded or created a group.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Rebalances {
+    count: u64,
+    last: Option<(Timestamp, Cause)>,
+}
+
+impl Rebalances {
+    pub(super) fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// When the last one started, and why.
+    pub(super) fn last(&self) -> Option<&(Timestamp, Cause)> {
+        self.last.as_ref()
+    }
+
+    /// Counts and logs the start of a rebalance that leads to the generation or epoch `next`.
+    pub(super) fn report(
+        &mut self,
+        now: Timestamp,
+        id: &str,
+        (kind, next, members): (&str, i32, usize),
+        cause: &Cause,
+    ) {
         let Cause(reason, member) = cause;
-        self.rebalances += 1;
-        self.last_rebalance = Some((now, cause.clone()));
-        let (kind, _, members) = self.summary();
-        let (generation, epoch) = match &self.membership {
-            Membership::Classic(it) => (Some(it.generation.saturating_add(1)), None),
-            Membership::Modern(it) => (None, Some(it.epoch)),
+        self.count += 1;
+        self.last = Some((now, cause.clone()));
+        let (generation, epoch) = match kind {
+            CLASSIC_TYPE => (Some(next), None),
+            _ => (None, Some(next)),
         };
         tracing::info!(
             group = id,
@@ -87,7 +108,9 @@ impl Group {
             "rebalancing a group"
         );
     }
+}
 
+impl Group {
     /// The type, the state and the number of members.
     pub(super) fn summary(&self) -> (&'static str, &'static str, usize) {
         match &self.membership {
@@ -141,7 +164,7 @@ impl GroupShard {
                 kind,
                 state,
                 members,
-                rebalances: group.rebalances,
+                rebalances: group.rebalances.count,
                 offsets: self.offsets.of(id),
             }
         })

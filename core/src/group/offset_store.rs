@@ -8,10 +8,13 @@ use alloc::{
     vec::Vec,
 };
 
-use ottla_wire::Str;
+use ottla_wire::{Str, Uuid};
 use serde::{Deserialize, Serialize};
 
-use super::records::StoredOffset;
+use super::{
+    records::StoredOffset,
+    request::{FetchedOffset, FetchedTopic, GroupError, OffsetFetch, TopicName},
+};
 
 /// One group's offsets, by topic and partition.
 pub(super) type GroupOffsets = BTreeMap<Str, BTreeMap<i32, StoredOffset>>;
@@ -66,6 +69,77 @@ impl OffsetStore {
     /// Whether the group has an offset, committed or pending.
     pub(super) fn has_any(&self, group: &Str) -> bool {
         self.committed.contains_key(group) || self.pending_of(group).next().is_some()
+    }
+
+    pub(super) fn fetch(&self, request: &OffsetFetch) -> Vec<FetchedTopic> {
+        // A group that is being deleted keeps its offsets until their tombstones are durable.
+        let group = self.of(&request.group_id);
+        let Some(topics) = &request.topics else {
+            return self.fetch_all(group, request);
+        };
+        topics
+            .iter()
+            .map(|(topic, partitions)| {
+                let offsets = group.get(&topic.name);
+                let fetched = partitions.iter().map(|partition| {
+                    let stored = offsets
+                        .and_then(|o| o.get(partition))
+                        .filter(|stored| stored.fits(topic.id));
+                    self.fetched(request, &topic.name, *partition, stored)
+                });
+                FetchedTopic {
+                    topic: topic.clone(),
+                    partitions: fetched.collect(),
+                }
+            })
+            .collect()
+    }
+
+    fn fetch_all(&self, group: &GroupOffsets, request: &OffsetFetch) -> Vec<FetchedTopic> {
+        group
+            .iter()
+            .map(|(topic, partitions)| FetchedTopic {
+                topic: TopicName {
+                    name: topic.clone(),
+                    id: Uuid::ZERO,
+                },
+                partitions: partitions
+                    .iter()
+                    .map(|(partition, stored)| {
+                        self.fetched(request, topic, *partition, Some(stored))
+                    })
+                    .collect(),
+            })
+            .collect()
+    }
+
+    fn fetched(
+        &self,
+        request: &OffsetFetch,
+        topic: &Str,
+        partition: i32,
+        stored: Option<&StoredOffset>,
+    ) -> FetchedOffset {
+        let unstable =
+            request.require_stable && self.is_pending(&request.group_id, topic, partition);
+        match stored.filter(|_| !unstable) {
+            Some(stored) => FetchedOffset {
+                partition,
+                offset: stored.offset,
+                leader_epoch: stored.leader_epoch,
+                metadata: stored.metadata.clone(),
+                topic_id: stored.topic_id,
+                error: None,
+            },
+            None => FetchedOffset {
+                partition,
+                offset: -1,
+                leader_epoch: -1,
+                metadata: Str::new(),
+                topic_id: Uuid::ZERO,
+                error: unstable.then_some(GroupError::UnstableOffsetCommit),
+            },
+        }
     }
 
     /// Applies a record outside a transaction. `None` is a tombstone.

@@ -54,13 +54,13 @@ impl GroupShard {
                 _ => None,
             })
         });
-        let is_assigning = groups().any(|group| group.assigning.is_some());
+        let is_assigning = groups().any(|group| group.is_assigning());
         let assignment = if is_assigning {
             "assignment-pending"
         } else {
             ""
         };
-        let log = if self.pending.is_empty() {
+        let log = if self.appends.is_empty() {
             ""
         } else {
             "uncommitted"

@@ -21,8 +21,8 @@ use super::{
     Record,
     classic::ClassicGroup,
     member::Member,
-    modern::{GroupType, Part, parse_key},
     request::{CommitPartition, Protocol},
+    server_assigned::{GroupType, Part, parse_key},
 };
 use crate::{
     coordinator::{unversioned, versioned},

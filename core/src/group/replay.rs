@@ -4,23 +4,66 @@
 //! is ahead of the log, because rebalances are not written. A group record then only shows
 //! that the group needs a tombstone. During loading, the record replaces the group's membership.
 
-use alloc::vec::Vec;
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    vec::Vec,
+};
 
 use bytes::Bytes;
 use ottla_wire::{Str, Uuid};
+use serde::{Deserialize, Serialize};
 
 use super::{
-    Output, Record,
+    Input, Output, Record,
+    appends::Change,
     classic::ClassicGroup,
-    monitoring::Reason,
     records::{Parsed, parse},
-    shard::{Group, GroupShard, Membership},
-    writes::{Change, Completion},
+    server_assigned::LoadedRecords,
+    shard::{Group, GroupShard, Phase},
+    tombstones,
 };
-use crate::{limits::GROUP_UNKNOWN_TOPIC_AGE, time::Now};
+use crate::time::{Now, Timestamp};
+
+/// What a loading shard defers until it has read its log. Empty in every other phase.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Load {
+    /// The records of modern groups. The flight recorder omits the loading phase.
+    #[serde(skip)]
+    records: BTreeMap<Str, LoadedRecords>,
+    /// The ids of all existing topics, and when they were listed.
+    known_topics: Option<(Timestamp, Arc<BTreeSet<Uuid>>)>,
+    deleted_topics: Vec<(Str, Uuid)>,
+    /// Each producer id, and whether it committed. The marker may follow the loaded records.
+    ended_transactions: Vec<(i64, bool)>,
+}
 
 impl GroupShard {
-    pub(super) fn replay(&mut self, now: Now, record: &Record, producer_id: Option<i64>) {
+    /// Handles an input that only a loading shard accepts, or that such a shard defers.
+    pub(super) fn on_load_input(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
+        match input {
+            _ if self.phase != Phase::Loading => {}
+            Input::Loaded {
+                record,
+                producer_id,
+                ..
+            } => self.replay(now, &record, producer_id),
+            Input::LoadedMarker {
+                producer_id,
+                committed,
+            } => drop(self.offsets.end_transaction(producer_id, committed)),
+            Input::TransactionEnded {
+                producer_id,
+                committed,
+            } => self.load.ended_transactions.push((producer_id, committed)),
+            Input::KnownTopics(topics) => self.load.known_topics = Some((now.wall, topics)),
+            Input::TopicsDeleted(topics) => self.load.deleted_topics.extend(topics),
+            Input::LoadDone => self.activate(now, out),
+            _ => {}
+        }
+    }
+
+    fn replay(&mut self, now: Now, record: &Record, producer_id: Option<i64>) {
         match (parse(record), producer_id) {
             // Another broker may need the record, and the cleaner keeps it.
             (Parsed::Unknown, _) => {}
@@ -59,13 +102,14 @@ impl GroupShard {
                 );
             }
             (Parsed::Modern(group, kind, part), _) => {
-                self.loaded
-                    .entry(group)
-                    .or_default()
-                    .insert(kind, part, record.value.as_ref());
+                self.load.records.entry(group).or_default().insert(
+                    kind,
+                    part,
+                    record.value.as_ref(),
+                );
             }
             (Parsed::Group { group, restored }, _) => {
-                if let Some(loaded) = self.loaded.get_mut(&group) {
+                if let Some(loaded) = self.load.records.get_mut(&group) {
                     loaded.supersede();
                 }
                 let value = record.value.as_ref().map(|v| Bytes::copy_from_slice(v));
@@ -120,66 +164,28 @@ impl GroupShard {
         }
     }
 
-    /// Finishes loading, and starts a full session timeout for every member.
-    pub(super) fn on_load_done(&mut self, now: Now, out: &mut Vec<Output>) {
-        self.install_loaded(now, out);
+    /// Finishes loading, and applies what has happened meanwhile.
+    fn activate(&mut self, now: Now, out: &mut Vec<Output>) {
+        self.phase = Phase::Active;
+        let load = core::mem::take(&mut self.load);
+        for (producer_id, committed) in load.ended_transactions {
+            self.end_transaction(producer_id, committed);
+        }
+        self.install_loaded(now, load.records, out);
         let ids: Vec<Str> = self.groups.keys().cloned().collect();
         for id in ids {
             self.remove_if_unused(&id);
-            let Some(group) = self.groups.get_mut(&id) else {
-                continue;
-            };
-            let generation = match &group.membership {
-                Membership::Classic(classic) => classic.generation,
-                Membership::Modern(modern) => modern.epoch,
-            };
-            group.last_commits.on_loaded(generation, now.monotonic);
-            let Some(group) = group.classic() else {
-                continue;
-            };
-            let members = group.member_ids();
-            let too_many = group.member_count() > self.config.max_size;
-            for member in &members {
-                self.renew_session(now, &id, member);
+            if let Some(group) = self.groups.get_mut(&id) {
+                let generation = group.generation();
+                group.last_commits.on_loaded(generation, now.monotonic);
             }
-            if too_many {
-                // Excess members are rejected when they rejoin, after a chance to commit.
-                self.prepare_rebalance(now, &id, &Reason::TooManyMembers.into(), out);
-            }
+            self.with_classic(now, &id, out, |it| it.on_loaded());
         }
-        self.delete_offsets_of_unknown_topics(now, out);
+        if let Some((as_of, known)) = load.known_topics {
+            let changes = tombstones::of_unknown_topics(&self.offsets, &known, as_of);
+            self.append_tombstones(now, changes, out);
+        }
         self.schedule_offset_expiry(now);
-    }
-
-    /// Deletes the offsets of topics that were deleted while these groups had no coordinator. Topic
-    /// ids are never reused. An offset without an id is kept, because it may belong to the current
-    /// topic of that name. A recent offset is kept too, because the previous coordinator may have
-    /// had newer metadata.
-    fn delete_offsets_of_unknown_topics(&mut self, now: Now, out: &mut Vec<Output>) {
-        let Some((as_of, known)) = self.known_topics.take() else {
-            return;
-        };
-        let oldest = as_of.0 - GROUP_UNKNOWN_TOPIC_AGE.as_millis() as i64;
-        let mut changes = Vec::new();
-        for (id, offsets) in self.offsets.iter() {
-            for (topic, partitions) in offsets {
-                for (partition, stored) in partitions {
-                    if stored.topic_id != Uuid::ZERO
-                        && !known.contains(&stored.topic_id)
-                        && stored.committed.0 < oldest
-                    {
-                        changes.push(Change::Offset {
-                            group: id.clone(),
-                            topic: topic.clone(),
-                            partition: *partition,
-                            stored: None,
-                        });
-                    }
-                }
-            }
-        }
-        if !changes.is_empty() {
-            self.append_in_parts(now, changes, Completion::Nothing, out);
-        }
+        self.topics_deleted(now, &load.deleted_topics, out);
     }
 }

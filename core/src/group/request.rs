@@ -10,7 +10,7 @@ use bytes::Bytes;
 use ottla_wire::{Str, Uuid};
 use serde::{Deserialize, Serialize};
 
-use super::modern;
+use super::server_assigned;
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::group::*;
 pub use crate::coordinator::AppendFailure;
@@ -196,7 +196,7 @@ pub enum Request {
     /// Ends a transaction for all groups of the shard.
     Marker(Marker),
     /// A request for a consumer, share or streams group.
-    Modern(Box<modern::Request>),
+    Modern(Box<server_assigned::Request>),
 }
 
 /// A TxnOffsetCommit request, restricted to topics that exist.
@@ -303,7 +303,7 @@ pub enum Response {
     /// Success once the marker is durable.
     Marker(Result<(), GroupError>),
     /// The response to [`Request::Modern`].
-    Modern(Result<Box<modern::Reply>, modern::Rejection>),
+    Modern(Result<Box<server_assigned::Reply>, server_assigned::Rejection>),
 }
 
 /// An assignor (or whatever the protocol type calls it) that a member supports.

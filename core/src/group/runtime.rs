@@ -2,7 +2,9 @@
 
 use alloc::{sync::Arc, vec::Vec};
 
-use super::{Client, GroupShard, Input, Output, Request, Response, modern::Topics, shard::Phase};
+use super::{
+    Client, GroupShard, Input, Output, Request, Response, server_assigned::Topics, shard::Phase,
+};
 use crate::{
     coordinator::{self, Append, Coordinator, Entry},
     partition::Verification,

@@ -1,32 +1,27 @@
 //! The shard's state, and the dispatch of its inputs.
 
-use alloc::{
-    boxed::Box,
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::Arc,
-    vec::Vec,
-};
+use alloc::{boxed::Box, collections::BTreeMap, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
-use ottla_wire::{Str, Uuid};
+use ottla_wire::Str;
 use serde::{Deserialize, Serialize};
 
 use super::{
     Client, Input, Output, Ticket,
-    classic::{ClassicGroup, GroupState},
+    appends::Appends,
+    classic::ClassicGroup,
     config::GroupConfig,
     member::Member,
-    modern::{LoadedRecords, ModernGroup, Settings, Topics, WriteQueue},
-    monitoring::Cause,
+    monitoring::Rebalances,
     offset_store::OffsetStore,
-    records::StoredOffset,
+    replay::Load,
     request::{GroupError, JoinResult, OffsetCommit, Request, Response},
+    server_assigned::{ModernGroup, Settings, Topics, WriteQueue},
     stale_commits::LastCommits,
     timer::{TimerKey, TimerReason, Timers},
-    writes::{Change, Completion, Pending},
 };
 use crate::{
-    limits::{GROUP_APPEND_BYTES_MAX, GROUP_PAUSE_THRESHOLD},
+    limits::GROUP_PAUSE_THRESHOLD,
     partition::Verifier,
     time::{Duration, Instant, Now, Timestamp},
 };
@@ -50,10 +45,7 @@ pub(super) struct Group {
     pub(super) record: Option<Bytes>,
     /// The number of pending appends that change the offsets.
     pub(super) pending_writes: usize,
-    /// The rebalances that have started since this shard loaded or created the group.
-    pub(super) rebalances: u64,
-    /// When the last of them started, and why.
-    pub(super) last_rebalance: Option<(Timestamp, Cause)>,
+    pub(super) rebalances: Rebalances,
 }
 
 impl Group {
@@ -64,8 +56,7 @@ impl Group {
             last_commits: LastCommits::default(),
             record: None,
             pending_writes: 0,
-            rebalances: 0,
-            last_rebalance: None,
+            rebalances: Rebalances::default(),
         }
     }
 
@@ -97,10 +88,17 @@ impl Group {
         }
     }
 
+    /// The generation, or the group epoch.
+    pub(super) fn generation(&self) -> i32 {
+        match &self.membership {
+            Membership::Classic(group) => group.generation,
+            Membership::Modern(group) => group.epoch,
+        }
+    }
+
     /// Whether the group is classic, and has neither a member nor a pending one.
     pub(super) fn is_empty_classic(&self) -> bool {
-        self.classic()
-            .is_some_and(|it| it.is(GroupState::Empty) && it.pending_join.is_empty())
+        self.classic().is_some_and(ClassicGroup::is_vacant)
     }
 
     /// Whether the group has no state besides its offsets.
@@ -132,25 +130,12 @@ pub struct GroupShard {
     pub(super) config: GroupConfig,
     pub(super) settings: Arc<Settings>,
     pub(super) groups: BTreeMap<Str, Group>,
-    /// The records of modern groups, while loading. The flight recorder omits that phase.
-    #[serde(skip)]
-    pub(super) loaded: BTreeMap<Str, LoadedRecords>,
     pub(super) timers: Timers,
     pub(super) phase: Phase,
-    /// Appends in flight, oldest first.
-    pub(super) pending: VecDeque<Pending>,
-    pub(super) next_sequence: u64,
-    /// The batch size limit for appends that may be split.
-    pub(super) batch_bytes_max: usize,
+    pub(super) appends: Appends,
     pub(super) offsets: OffsetStore,
     pub(super) verifier: Verifier<OffsetCommit>,
-    /// The ids of all existing topics, and when they were listed. Set only while loading.
-    pub(super) known_topics: Option<(Timestamp, Arc<BTreeSet<Uuid>>)>,
-    /// Topics deleted while the shard was being loaded.
-    deleted_while_loading: Vec<(Str, Uuid)>,
-    /// Transactions that ended during loading, as producer id and whether it committed. Their
-    /// markers may be after the end of the loaded records.
-    ended_while_loading: Vec<(i64, bool)>,
+    pub(super) load: Load,
 }
 
 impl GroupShard {
@@ -166,18 +151,13 @@ impl GroupShard {
         Self {
             config,
             settings,
-            loaded: BTreeMap::new(),
             groups: BTreeMap::new(),
             timers: Timers::default(),
             phase: Phase::Loading,
-            pending: VecDeque::new(),
-            next_sequence: 0,
-            batch_bytes_max: GROUP_APPEND_BYTES_MAX,
+            appends: Appends::new(),
             offsets: OffsetStore::default(),
             verifier: Verifier::default(),
-            known_topics: None,
-            deleted_while_loading: Vec::new(),
-            ended_while_loading: Vec::new(),
+            load: Load::default(),
         }
     }
 
@@ -209,6 +189,7 @@ impl GroupShard {
     }
 
     fn handle(&mut self, now: Now, input: Input, topics: &Topics, out: &mut Vec<Output>) {
+        let is_active = self.is_active();
         match input {
             Input::Request {
                 ticket,
@@ -217,70 +198,36 @@ impl GroupShard {
             } => {
                 self.request(now, (ticket, &client, request), topics, out);
             }
-            Input::Committed { sequence, .. } => self.committed(now, sequence, out),
+            Input::Committed { sequence, .. } => self.on_appended(now, sequence, Ok(()), out),
             Input::AppendFailed { sequence, failure } => {
-                self.append_failed(now, sequence, failure, out);
-            }
-            Input::Loaded {
-                record,
-                producer_id,
-                ..
-            } => {
-                if self.phase == Phase::Loading {
-                    self.replay(now, &record, producer_id);
-                }
-            }
-            Input::LoadedMarker {
-                producer_id,
-                committed,
-            } => {
-                if self.phase == Phase::Loading {
-                    self.offsets.end_transaction(producer_id, committed);
-                }
+                self.on_appended(now, sequence, Err(failure), out);
             }
             Input::TransactionEnded {
                 producer_id,
                 committed,
-            } => match self.phase {
-                Phase::Loading => self.ended_while_loading.push((producer_id, committed)),
-                Phase::Active => self.end_transaction(producer_id, committed),
-                Phase::Unloaded => {}
-            },
-            Input::KnownTopics(topics) => {
-                if self.phase == Phase::Loading {
-                    self.known_topics = Some((now.wall, topics));
-                }
-            }
-            Input::LoadDone if self.phase == Phase::Loading => self.activate(now, out),
-            Input::LoadDone => {}
+            } if is_active => self.end_transaction(producer_id, committed),
+            Input::TopicsDeleted(topics) if is_active => self.topics_deleted(now, &topics, out),
+            Input::Loaded { .. }
+            | Input::LoadedMarker { .. }
+            | Input::TransactionEnded { .. }
+            | Input::KnownTopics(_)
+            | Input::TopicsDeleted(_)
+            | Input::LoadDone => self.on_load_input(now, input, out),
             Input::Verified(verification, result) => {
                 self.on_verified(now, &verification, result, out)
             }
             Input::Unload => self.unload(out),
-            Input::TopicsDeleted(topics) => self.topics_deleted(now, &topics, out),
             Input::Config(config) => self.config = config,
             Input::Settings(settings) => self.settings = settings,
-            Input::BatchBytesMax(bytes) => {
-                self.batch_bytes_max = bytes.min(GROUP_APPEND_BYTES_MAX);
-            }
+            Input::BatchBytesMax(bytes) => self.appends.set_batch_bytes_max(bytes),
             Input::AssignmentLate { group, generation } => {
-                self.on_assignment_timeout(now, &group, generation, out);
+                self.with_classic(now, &group, out, |it| it.on_assignment_timeout(generation));
             }
             Input::Timer => self.fire_timers(now, out),
         }
         if cfg!(debug_assertions) {
             self.assert_invariants();
         }
-    }
-
-    fn activate(&mut self, now: Now, out: &mut Vec<Output>) {
-        self.phase = Phase::Active;
-        for (producer_id, committed) in core::mem::take(&mut self.ended_while_loading) {
-            self.end_transaction(producer_id, committed);
-        }
-        self.on_load_done(now, out);
-        let deleted = core::mem::take(&mut self.deleted_while_loading);
-        self.topics_deleted(now, &deleted, out);
     }
 
     fn request(
@@ -309,7 +256,7 @@ impl GroupShard {
             Request::Join(request) => return self.join(now, ticket, client, &request, out),
             Request::Sync(request) => return self.sync(now, ticket, &request, out),
             Request::Leave(request) => Response::Leave(self.leave(now, &request, out)),
-            Request::Heartbeat(request) => Response::Heartbeat(self.heartbeat(now, &request)),
+            Request::Heartbeat(request) => Response::Heartbeat(self.heartbeat(now, &request, out)),
             Request::OffsetCommit(request) => {
                 return self.offset_commit(now, ticket, client, &request, out);
             }
@@ -337,7 +284,7 @@ impl GroupShard {
     pub(super) fn remove_if_unused(&mut self, id: &Str) {
         if self.groups.get(id).is_some_and(Group::is_unused)
             && !self.offsets.has_any(id)
-            && !self.pending_changes().any(|c| c.group() == id)
+            && !self.appends.changes().any(|c| c.group() == id)
         {
             self.groups.remove(id);
             self.timers.cancel(&TimerKey::Join(id.clone()));
@@ -348,35 +295,8 @@ impl GroupShard {
     fn unload(&mut self, out: &mut Vec<Output>) {
         self.phase = Phase::Unloaded;
         let error = GroupError::NotCoordinator;
-        let pending = core::mem::take(&mut self.pending);
-        for write in pending.into_iter().map(|p| p.write) {
-            for (ticket, _) in write.waiting_fetches {
-                out.push(Output::Reply {
-                    ticket,
-                    response: Response::OffsetFetch(Err(error)),
-                });
-            }
-            match write.completion {
-                Completion::Reply(ticket, response) => {
-                    out.push(Output::Reply {
-                        ticket,
-                        response: to_error_response(&response, error),
-                    });
-                }
-                Completion::Deleted {
-                    ticket: Some(ticket),
-                    ..
-                } => {
-                    out.push(Output::Reply {
-                        ticket,
-                        response: Response::Delete(Err(error)),
-                    });
-                }
-                // Members wait for the other writes, and are failed below.
-                _ => {}
-            }
-        }
-        self.loaded.clear();
+        self.appends.abandon(error, out);
+        self.load = Load::default();
         for group in core::mem::take(&mut self.groups).values_mut() {
             group.writes.fail_responses(error, out);
             for member in group.classic().into_iter().flat_map(ClassicGroup::members) {
@@ -395,138 +315,37 @@ impl GroupShard {
     fn fire_timers(&mut self, now: Now, out: &mut Vec<Output>) {
         let cutoff = self.timers.cutoff();
         while let Some((key, reason)) = self.timers.pop(now.monotonic, cutoff) {
-            match (key, reason) {
-                (TimerKey::Session(group, member), _) => {
-                    if !self.fence_member(now, (&group, &member), reason, out) {
-                        self.session_expired(now, &group, &member, out);
+            match key {
+                TimerKey::Session(group, member) => {
+                    match self.with_classic(now, &group, out, |it| it.session_expired(&member)) {
+                        Some(true) => self.remove_if_unused(&group),
+                        Some(false) => {}
+                        None => self.fence_member(now, (&group, &member), reason, out),
                     }
                 }
-                (TimerKey::Revocation(group, member), _) => {
-                    self.fence_member(now, (&group, &member), reason, out);
+                TimerKey::Revocation(group, member) => {
+                    self.fence_member(now, (&group, &member), reason, out)
                 }
-                (TimerKey::Write(group), _) => self.flush(now, &group, out),
-                (TimerKey::Join(group), TimerReason::InitialDelay) => {
-                    self.on_initial_delay_expired(now, &group, out);
+                TimerKey::Write(group) => self.flush(now, &group, out),
+                TimerKey::Join(group) | TimerKey::PendingSync(group) => {
+                    self.with_classic(now, &group, out, |it| it.on_timer(reason));
                 }
-                (TimerKey::Join(group), _) => self.complete_join(now, &group, out),
-                (TimerKey::PendingSync(group), _) => self.pending_sync_expired(now, &group, out),
-                (TimerKey::OffsetExpiry, _) => self.expire_offsets(now, out),
+                TimerKey::OffsetExpiry => self.expire_offsets(now, out),
             }
         }
     }
 
-    pub(super) fn set_timer(
-        &mut self,
-        now: Now,
-        key: TimerKey,
-        reason: TimerReason,
-        after: Duration,
-    ) {
-        self.timers.set(key, reason, now.monotonic.after(after));
-    }
-
-    /// Restarts a member's session timeout.
-    pub(super) fn renew_session(&mut self, now: Now, group: &Str, member: &Str) {
-        let Some(timeout) = self
-            .groups
-            .get(group)
-            .and_then(|g| g.classic()?.member(member))
-            .map(|m| m.session_timeout_ms)
-        else {
-            return;
-        };
-        self.set_timer(
-            now,
-            TimerKey::Session(group.clone(), member.clone()),
-            TimerReason::Session,
-            millis(timeout),
-        );
-    }
-
-    /// Restarts all session timeouts, as after loading. New members do not heartbeat yet, and keep
-    /// their join timeout.
+    /// Restarts all session timeouts, as after loading.
     fn renew_sessions(&mut self, now: Now) {
-        let groups = self.groups.iter();
-        let members = groups.flat_map(|(id, group)| {
-            let known = group
-                .classic()
-                .into_iter()
-                .flat_map(ClassicGroup::members)
-                .filter(|member| !member.is_new);
-            known.map(move |member| (id.clone(), member.id.clone()))
-        });
-        let members: Vec<(Str, Str)> = members.collect();
-        for (group, member) in &members {
-            self.renew_session(now, group, member);
-            let group = self.groups.get_mut(group);
-            if let Some(member) = group.and_then(|group| group.classic_mut()?.member_mut(member)) {
-                member.may_lack_id = true;
+        for (id, group) in &mut self.groups {
+            if let Some(group) = group.classic_mut() {
+                group.on_pause(now, id, &mut self.timers);
             }
         }
         let modern = self.groups.iter().filter(|(_, it)| it.modern().is_some());
         for id in modern.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
             self.renew_modern_sessions(now, &id);
         }
-    }
-
-    /// Deletes the offsets of deleted topics, including offsets in flight.
-    fn topics_deleted(&mut self, now: Now, topics: &[(Str, Uuid)], out: &mut Vec<Output>) {
-        match self.phase {
-            Phase::Active => {}
-            Phase::Loading => return self.deleted_while_loading.extend_from_slice(topics),
-            Phase::Unloaded => return,
-        }
-        self.forget_share_topics(now, topics, out);
-        let is_deleted = |topic: &Str, stored: &StoredOffset| {
-            topics
-                .iter()
-                .any(|(name, id)| name == topic && stored.fits(*id))
-        };
-        let mut changes: BTreeSet<(Str, Str, i32)> = BTreeSet::new();
-        for (id, offsets) in self.offsets.iter() {
-            for (topic, topic_id) in topics {
-                let partitions = offsets.get(topic).into_iter().flatten();
-                let is_deleted = partitions.filter(|(_, stored)| stored.fits(*topic_id));
-                changes.extend(
-                    is_deleted.map(|(partition, _)| (id.clone(), topic.clone(), *partition)),
-                );
-            }
-        }
-        let pending = self
-            .offsets
-            .all_pending()
-            .filter(|((_, topic, _), stored)| is_deleted(topic, stored));
-        changes.extend(pending.map(|(key, _)| key.clone()));
-        // Oldest first, because the last commit may be for a re-created topic of the same name.
-        for change in self.pending_changes() {
-            let Change::Offset {
-                group,
-                topic,
-                partition,
-                stored: Some(stored),
-            } = change
-            else {
-                continue;
-            };
-            let key = (group.clone(), topic.clone(), *partition);
-            match is_deleted(topic, stored) {
-                true => changes.insert(key),
-                false => changes.remove(&key),
-            };
-        }
-        if changes.is_empty() {
-            return;
-        }
-        let changes = changes
-            .into_iter()
-            .map(|(group, topic, partition)| Change::Offset {
-                group,
-                topic,
-                partition,
-                stored: None,
-            })
-            .collect();
-        self.append_in_parts(now, changes, Completion::Nothing, out);
     }
 }
 

@@ -8,7 +8,7 @@ use alloc::collections::BTreeMap;
 use ottla_wire::Str;
 use serde::{Deserialize, Serialize};
 
-use crate::time::Instant;
+use crate::time::{Duration, Instant, Now};
 
 /// The purpose of a shard's timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -58,6 +58,11 @@ impl Timers {
         self.count += 1;
         self.set.insert(key.clone(), (at, self.count));
         self.due.insert((at, self.count), (key, reason));
+    }
+
+    pub(super) fn set_session(&mut self, now: Now, group: &Str, member: &Str, timeout: Duration) {
+        let key = TimerKey::Session(group.clone(), member.clone());
+        self.set(key, TimerReason::Session, now.monotonic.after(timeout));
     }
 
     pub(super) fn cancel(&mut self, key: &TimerKey) {

@@ -7,9 +7,10 @@ use alloc::vec::Vec;
 
 use super::{
     Output, Ticket,
+    appends::{Completion, Transactional},
+    offsets::commit_topic,
     request::{GroupError, OffsetCommit, Response, TxnOffsetCommit},
     shard::{Group, GroupShard, Membership},
-    writes::{Completion, Transactional},
 };
 use crate::{
     partition::{Marker, ProducerIdAndEpoch, Verification, VerificationError},
@@ -69,7 +70,7 @@ impl GroupShard {
         let result = self.validate_txn_commit(request).map(|()| {
             let topics = request.topics.iter();
             topics
-                .map(|topic| self.commit_topic(now, &id, topic, -1, &mut changes))
+                .map(|topic| commit_topic(&self.config, now, &id, topic, -1, &mut changes))
                 .collect()
         });
         let response = Response::OffsetCommit(result);

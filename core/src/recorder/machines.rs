@@ -14,7 +14,7 @@ use crate::{
     broker_lifecycle::{self, Lifecycle, NodeStatus},
     controller::{self, Controller},
     coordinator::{self, Append, Coordinator},
-    group::{self, GroupShard, modern::Topics, redact::Plain},
+    group::{self, GroupShard, redact::Plain, server_assigned::Topics},
     metadata::ReplayError,
     partition::Ticket,
     quorum::{self, Election, LogEnd},

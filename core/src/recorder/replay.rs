@@ -9,7 +9,7 @@ use super::{
     machines::{self, Machine, Pending, Unreadable},
     read,
 };
-use crate::{group::modern::Topics, time::Timestamp};
+use crate::{group::server_assigned::Topics, time::Timestamp};
 
 /// The versions of the topics that are kept. A request holds its version only until its step.
 const TOPICS_KEPT: usize = 8;

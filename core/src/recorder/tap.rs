@@ -17,7 +17,7 @@ use super::{
     queue::Mark,
 };
 use crate::{
-    group::modern::Topics,
+    group::server_assigned::Topics,
     limits::{RECORDER_FLUSH_DELAY, RECORDER_OVERSIZE_DELAY, RECORDER_SNAPSHOT_BYTES_PER_SECOND},
     time::{Duration, Instant, Now},
 };

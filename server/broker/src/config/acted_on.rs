@@ -3,7 +3,7 @@
 
 use ottla_core::{
     config::{Entries, broker_key},
-    group::modern::Assignor,
+    group::server_assigned::Assignor,
 };
 
 use super::{ConfigError, SecuritySettings, StaticValues, security};

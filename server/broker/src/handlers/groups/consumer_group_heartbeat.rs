@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ottla_core::{
-    group::modern::{GroupType, Matches, Rejection, Reply, Request},
+    group::server_assigned::{GroupType, Matches, Rejection, Reply, Request},
     security::acl::{Operation, ResourceType},
 };
 use ottla_io::Io;

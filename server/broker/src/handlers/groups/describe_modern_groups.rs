@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use ottla_core::{
-    group::modern::{GroupType, Reply, Request},
+    group::server_assigned::{GroupType, Reply, Request},
     security::acl::ResourceType,
 };
 use ottla_io::Io;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ottla_core::{
     group::{
         self, Response,
-        modern::{GroupType, Rejection, Reply, Request},
+        server_assigned::{GroupType, Rejection, Reply, Request},
     },
     metadata::features::{GROUP_VERSION, SHARE_VERSION, STREAMS_VERSION},
     security::acl::Operation,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ottla_core::group::modern::{GroupType, Reply, Request};
+use ottla_core::group::server_assigned::{GroupType, Reply, Request};
 use ottla_io::Io;
 use ottla_wire::messages::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use ottla_core::{
-    group::modern::{
+    group::server_assigned::{
         GroupType, Initialization, PartitionSets, Reply, Request, ShareAdmin, SharePartitions,
     },
     partition::{Isolation, OffsetSpec},

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ottla_core::{
     controller::validate_topic_name,
-    group::modern::{GroupType, Reply, Request},
+    group::server_assigned::{GroupType, Reply, Request},
     security::acl::{Operation, ResourceType},
 };
 use ottla_io::Io;

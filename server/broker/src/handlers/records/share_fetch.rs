@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use futures_util::future::{join, join_all};
 use ottla_core::{
     config::Value,
-    group::modern::GroupType,
+    group::server_assigned::GroupType,
     limits::{RESPONSE_BYTES_MAX, SHARE_SESSIONS_PARTITIONS_MAX},
     security::acl::Operation,
     share::{Acknowledgement, FetchLimits, SessionKey, ShareKey},

@@ -334,7 +334,7 @@ fn offsets_of_a_group_with_members_do_not_expire_and_then_the_group_does() {
     let retention = GroupConfig::default().offsets_retention;
     world.now.wall.0 += 2 * retention.as_millis() as i64;
     world.shard.expire_offsets(world.now, &mut Vec::new());
-    assert!(world.shard.pending.is_empty());
+    assert!(world.shard.appends.is_empty());
     for time in [Duration::from_secs(60), retention, retention] {
         world.pass(time);
         world.commit_appends();

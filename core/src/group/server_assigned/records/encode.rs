@@ -22,7 +22,7 @@ use ottla_wire::{
 use super::{Consumer, Part, STANDBY_REPLICAS, Share, Streams, first_state};
 use crate::{
     coordinator::versioned,
-    group::modern::{
+    group::server_assigned::{
         ModernGroup, PartitionSets,
         member::{Current, Profile},
         tasks::{Held, Role, Tasks, task_list, topic_list},
@@ -51,7 +51,7 @@ macro_rules! with_epochs {
 
 impl ModernGroup {
     /// The records that the group has.
-    pub(in crate::group::modern) fn parts(&self) -> Vec<Part> {
+    pub(in crate::group::server_assigned) fn parts(&self) -> Vec<Part> {
         let own = match self.kind {
             Consumer => Part::PartitionMetadata,
             Share => Part::SharePartitions,
@@ -67,7 +67,7 @@ impl ModernGroup {
     }
 
     /// Whether the record has a value, as opposed to a tombstone.
-    pub(in crate::group::modern) fn has(&self, part: &Part) -> bool {
+    pub(in crate::group::server_assigned) fn has(&self, part: &Part) -> bool {
         match part {
             Part::Current(id) | Part::Target(id) | Part::Member(id) => {
                 self.members.contains_key(id)
@@ -80,7 +80,7 @@ impl ModernGroup {
     }
 
     /// The value of a record, or `None` for a tombstone.
-    pub(in crate::group::modern) fn encode(&self, part: &Part) -> Option<Encoded> {
+    pub(in crate::group::server_assigned) fn encode(&self, part: &Part) -> Option<Encoded> {
         let (assignment_epoch, assignment_timestamp) =
             (self.assignment_epoch, self.assignment_timestamp.0);
         Some(match (part, self.kind) {

@@ -97,7 +97,7 @@ pub(super) fn by_source<'a>(
 /// Converts tasks to one of the schemas' many structs of a topic id and partitions.
 macro_rules! topic_list {
     ($($item:ident)::+, $tasks:expr) => {
-        $crate::group::modern::tasks::by_source($tasks, $crate::group::modern::tasks::Role::Active)
+        $crate::group::server_assigned::tasks::by_source($tasks, $crate::group::server_assigned::tasks::Role::Active)
             .into_iter()
             .map(|(source, partitions)| $($item)::+ {
                 topic_id: source.topic_id(),
@@ -111,7 +111,7 @@ macro_rules! topic_list {
 /// Like `topic_list`, for a subtopology id and partitions.
 macro_rules! task_list {
     ($($item:ident)::+, $tasks:expr, $role:expr) => {
-        $crate::group::modern::tasks::by_source($tasks, $role)
+        $crate::group::server_assigned::tasks::by_source($tasks, $role)
             .into_iter()
             .map(|(source, partitions)| $($item)::+ {
                 subtopology_id: source.subtopology_id(),
@@ -125,7 +125,7 @@ macro_rules! task_list {
 /// The inverse of `topic_list`.
 macro_rules! listed_topics {
     ($list:expr) => {{
-        use $crate::group::modern::tasks::{Listed, Role, Source};
+        use $crate::group::server_assigned::tasks::{Listed, Role, Source};
         let items = $list.iter();
         Listed(
             items
@@ -138,7 +138,7 @@ macro_rules! listed_topics {
 /// The inverse of `task_list`, from the lists of active, standby and warm-up tasks.
 macro_rules! listed_tasks {
     ($lists:expr) => {{
-        use $crate::group::modern::tasks::{Listed, Role, Source};
+        use $crate::group::server_assigned::tasks::{Listed, Role, Source};
         let roles = [Role::Active, Role::Standby, Role::Warmup]
             .into_iter()
             .zip($lists);

@@ -37,6 +37,9 @@ impl ModernGroup {
         let Some(next) = next.filter(|next| *next != member.current) else {
             return false;
         };
+        if cfg!(debug_assertions) {
+            self.assert_reconciliation(member, &next);
+        }
         let (id, has_changed) = (
             id.clone(),
             !next.assigned.keys().eq(member.current.assigned.keys()),

@@ -270,6 +270,7 @@ impl GroupShard {
         group.record = record;
         let id = id.detach();
         self.flush(context.now, &id, out);
-        self.prepare_rebalance(context.now, &id, &Reason::Downgraded.into(), out);
+        let cause = Reason::Downgraded.into();
+        self.with_classic(context.now, &id, out, |it| it.prepare_rebalance(&cause));
     }
 }

@@ -19,6 +19,7 @@ mod describe;
 mod dispatch;
 mod heartbeat;
 mod initialization;
+mod invariants;
 mod load;
 mod member;
 mod migration;

@@ -18,10 +18,10 @@ use super::{
 use crate::{
     group::{
         AppendFailure, GroupError, Output, Record, Response, Ticket, TimerReason,
+        appends::{Change, Completion},
         monitoring::Reason,
         shard::{Group, GroupShard, to_error_response},
         timer::TimerKey,
-        writes::{Change, Completion},
     },
     limits::{GROUP_WAITING_RESPONSES_MAX, GROUP_WRITE_BACKOFF},
     time::Now,
@@ -40,6 +40,18 @@ pub(in crate::group) struct WriteQueue {
 impl WriteQueue {
     pub(in crate::group) fn is_idle(&self) -> bool {
         self.unwritten.is_empty() && self.in_flight.is_none()
+    }
+
+    fn assert_invariants(&self) {
+        let (waiting, covered) = (self.responses.len(), self.covered);
+        assert!(
+            waiting == 0 || !self.is_idle(),
+            "{waiting} responses wait for no write"
+        );
+        assert!(
+            self.in_flight.is_none() || covered <= waiting,
+            "an append covers {covered} of {waiting} responses"
+        );
     }
 
     pub(in crate::group) fn fail_responses(&mut self, error: GroupError, out: &mut Vec<Output>) {
@@ -196,8 +208,18 @@ impl GroupShard {
         let Some(group) = self.groups.get_mut(id) else {
             return;
         };
-        if let Some(cause) = group.modern_mut().and_then(|it| it.rebalance.take()) {
-            group.report_rebalance(now.wall, id, &cause);
+        if cfg!(debug_assertions) {
+            group.writes.assert_invariants();
+            group
+                .modern()
+                .into_iter()
+                .for_each(ModernGroup::assert_epochs);
+        }
+        if let Some(modern) = group.modern_mut()
+            && let Some(cause) = modern.rebalance.take()
+        {
+            let summary = (modern.kind.name(), modern.epoch, modern.member_count());
+            group.rebalances.report(now.wall, id, summary, &cause);
         }
         group.collect_changes();
         if group.writes.in_flight.is_some() || group.writes.unwritten.is_empty() {
@@ -207,18 +229,10 @@ impl GroupShard {
         // A classic group's batch repeats its last record, which must therefore be known.
         let is_unknown =
             |change: &Change| matches!(change, Change::Group { group, .. } if *group == id);
-        if group.classic().is_some() && self.pending_changes().any(is_unknown) {
-            return self.set_timer(
-                now,
-                TimerKey::Write(id),
-                TimerReason::Write,
-                GROUP_WRITE_BACKOFF,
-            );
+        if group.classic().is_some() && self.appends.changes().any(is_unknown) {
+            return self.flush_later(now, id);
         }
-        let Some(group) = self.groups.get_mut(&id) else {
-            return;
-        };
-        match group.next_batch(&id, self.batch_bytes_max) {
+        match group.next_batch(&id, self.appends.batch_bytes_max()) {
             Ok((keys, changes)) => {
                 let writes = &mut group.writes;
                 keys.iter().for_each(|key| _ = writes.unwritten.remove(key));
@@ -274,11 +288,11 @@ impl GroupShard {
             tracing::warn!(group = ?&**id, "removed members of a group, because their record exceeds the size limit of __consumer_offsets");
             group.discard(key, now);
         }
-        self.set_timer(
-            now,
-            TimerKey::Write(id.clone()),
-            TimerReason::Write,
-            GROUP_WRITE_BACKOFF,
-        );
+        self.flush_later(now, id.clone());
+    }
+
+    fn flush_later(&mut self, now: Now, id: Str) {
+        let at = now.monotonic.after(GROUP_WRITE_BACKOFF);
+        self.timers.set(TimerKey::Write(id), TimerReason::Write, at);
     }
 }

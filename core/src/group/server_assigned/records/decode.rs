@@ -9,13 +9,13 @@ use super::{Consumer, Part, STANDBY_REPLICAS, Share, Streams, first_state};
 use crate::{
     coordinator::unversioned,
     group::{
-        modern::{
+        request::Protocol,
+        server_assigned::{
             ModernGroup,
             member::{ClassicProfile, Current, MemberState, Process, Profile, Subscription},
             state::Resolved,
             tasks::{Held, Listed, Tasks, listed_tasks, listed_topics},
         },
-        request::Protocol,
     },
     time::Timestamp,
 };
@@ -41,7 +41,11 @@ fn held(tasks: &Listed<'_>, epochs: impl Iterator<Item = i32>, default: i32) -> 
 
 impl ModernGroup {
     /// Applies a record's value. Returns `None` if it does not parse.
-    pub(in crate::group::modern) fn restore(&mut self, part: &Part, bytes: &Bytes) -> Option<()> {
+    pub(in crate::group::server_assigned) fn restore(
+        &mut self,
+        part: &Part,
+        bytes: &Bytes,
+    ) -> Option<()> {
         match part {
             Part::Epoch => self.restore_epoch(bytes)?,
             // The three types have the same schema.

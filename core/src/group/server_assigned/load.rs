@@ -124,8 +124,13 @@ impl ModernGroup {
 
 impl GroupShard {
     /// Installs the loaded modern groups, starts their timers, and repairs their records.
-    pub(in crate::group) fn install_loaded(&mut self, now: Now, out: &mut Vec<Output>) {
-        for (id, loaded) in core::mem::take(&mut self.loaded) {
+    pub(in crate::group) fn install_loaded(
+        &mut self,
+        now: Now,
+        records: BTreeMap<Str, LoadedRecords>,
+        out: &mut Vec<Output>,
+    ) {
+        for (id, loaded) in records {
             let built = loaded.build(&id, now);
             let group = self
                 .groups

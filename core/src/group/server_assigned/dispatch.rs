@@ -176,9 +176,7 @@ impl GroupShard {
             Some(classic) => millis(classic.session_timeout_ms),
             None => group.timing(self.settings.of(id)).session_timeout,
         };
-        let session = TimerKey::Session(id.clone(), member_id.clone());
-        self.timers
-            .set(session, TimerReason::Session, now.monotonic.after(timeout));
+        self.timers.set_session(now, id, member_id, timeout);
         let revocation = TimerKey::Revocation(id.clone(), member_id.clone());
         match member.rebalance_deadline {
             Some(at) => self
@@ -201,17 +199,16 @@ impl GroupShard {
             .for_each(|member| self.set_member_timers(now, id, member));
     }
 
-    /// Removes a member whose session or rebalance timeout has expired. Returns false if the group
-    /// is not modern.
+    /// Removes a member whose session or rebalance timeout has expired.
     pub(in crate::group) fn fence_member(
         &mut self,
         now: Now,
         (id, member_id): (&Str, &Str),
         reason: TimerReason,
         out: &mut Vec<Output>,
-    ) -> bool {
+    ) {
         let Some(group) = self.groups.get_mut(id).and_then(Group::modern_mut) else {
-            return false;
+            return;
         };
         if group.members.contains_key(member_id) {
             let (timeout, reason) = match reason {
@@ -224,7 +221,6 @@ impl GroupShard {
             self.set_member_timers(now, id, member_id);
             self.flush(now, id, out);
         }
-        true
     }
 
     pub(in crate::group) fn forget_share_topics(

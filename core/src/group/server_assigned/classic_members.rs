@@ -156,20 +156,7 @@ impl GroupShard {
                     result.map(|()| Response::Heartbeat(Ok(()))),
                 )
             }
-            Request::Leave(leave) => {
-                // Finding a static member takes a scan, so unknown ones are rejected first.
-                let members = group.members.values();
-                let instances: BTreeSet<Str> = members
-                    .filter_map(|it| it.profile.instance_id.clone())
-                    .collect();
-                let results = leave.members.iter().map(|it| match &it.group_instance_id {
-                    Some(id) if !instances.contains(id) => {
-                        (it.clone(), Err(GroupError::UnknownMemberId))
-                    }
-                    _ => (it.clone(), group.classic_leave(it, context)),
-                });
-                return Some(Response::Leave(Ok(results.collect())));
-            }
+            Request::Leave(leave) => return Some(group.classic_leave_all(&leave.members, context)),
             _ => return None,
         };
         if matches!(result, Ok(_) | Err(GroupError::RebalanceInProgress)) {
@@ -373,6 +360,19 @@ impl ModernGroup {
                 .get_or_insert(context.now.monotonic.after(timeout));
         }
         Err(GroupError::RebalanceInProgress)
+    }
+
+    fn classic_leave_all(&mut self, leaving: &[MemberIdentity], context: &Context<'_>) -> Response {
+        // Finding a static member takes a scan, so unknown ones are rejected first.
+        let members = self.members.values();
+        let instances: BTreeSet<Str> = members
+            .filter_map(|it| it.profile.instance_id.clone())
+            .collect();
+        let results = leaving.iter().map(|it| match &it.group_instance_id {
+            Some(id) if !instances.contains(id) => (it.clone(), Err(GroupError::UnknownMemberId)),
+            _ => (it.clone(), self.classic_leave(it, context)),
+        });
+        Response::Leave(Ok(results.collect()))
     }
 
     /// An admin client removes a member of either protocol with LeaveGroup too.

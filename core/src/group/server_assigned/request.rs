@@ -140,7 +140,7 @@ impl From<GroupError> for Rejection {
 /// Returns an error with a formatted message.
 macro_rules! reject {
     ($code:ident, $($message:tt)*) => {
-        return Err($crate::group::modern::Rejection::Error(
+        return Err($crate::group::server_assigned::Rejection::Error(
             ottla_wire::ErrorCode::$code,
             alloc::format!($($message)*),
         ))
