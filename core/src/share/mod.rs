@@ -3,14 +3,17 @@
 //! | machine | runs on | knows |
 //! | --- | --- | --- |
 //! | [`SharePartition`] | the partition's leader | which records are available, acquired or done |
+//! | `leader::Leader` | the partition's leader | whether it is loading, active or ended |
 //! | [`Sessions`] | every broker | which partitions each member fetches |
 //! | [`StateShard`] | a leader of `__share_group_state` | what a share partition has persisted |
 //!
-//! Membership is in [`crate::group::modern`].
+//! Membership is in [`crate::group::server_assigned`].
 
 use serde::{Deserialize, Serialize};
 
 mod acquire;
+#[doc(hidden)]
+pub mod leader;
 mod partition;
 mod ranges;
 mod records;

@@ -9,8 +9,10 @@
 //! | acquired | available | release; a lock timeout; the end of the member's session |
 //!
 //! Memory is ahead of the share coordinator. One write is in flight, with the current state of all
-//! changed records, and a failed write leaves them changed. The driver confirms an acknowledgement
+//! changed records, and a failed write leaves them changed. The leader confirms an acknowledgement
 //! once [`SharePartition::durable_version`] has reached the version after it.
+
+mod invariants;
 
 use core::ops::Range;
 

@@ -6,6 +6,8 @@
 //! The topic is not compacted. The coordinator deletes what precedes the oldest snapshot that is
 //! still needed, and writes idle snapshots again so that this point moves.
 
+mod invariants;
+
 use alloc::{
     collections::{BTreeMap, VecDeque},
     vec::Vec,
@@ -174,6 +176,9 @@ impl Coordinator for StateShard {
             for key in keys.cloned().collect::<Vec<_>>() {
                 self.submit(now, key, (None, Operation::Delete), out);
             }
+        }
+        if cfg!(debug_assertions) {
+            self.assert_invariants();
         }
     }
 

@@ -11,7 +11,7 @@ use crate::{
     time::{Instant, Now},
 };
 
-const CONFIG: ShareConfig = ShareConfig {
+pub(super) const CONFIG: ShareConfig = ShareConfig {
     lock_duration: Duration::from_secs(30),
     delivery_limit: 5,
     locks_max: 20,

@@ -1,5 +1,5 @@
-//! The driver of one [`SharePartition`]: the machine behind a mutex, and a task that loads it,
-//! writes its changes and expires its locks.
+//! The driver of one share partition: its [`Leader`] behind a mutex, and a task that performs the
+//! leader's actions.
 
 use std::{
     future::pending,
@@ -9,14 +9,18 @@ use std::{
 
 use futures_util::{FutureExt, future::BoxFuture};
 use ottla_core::{
-    partition::{Isolation, OffsetSpec},
-    share::{Acknowledgement, OffsetReset, Operation, ShareKey, SharePartition, StoredState},
+    partition::Isolation,
+    share::{
+        Acknowledgement, Operation, ShareKey, SharePartition, StoredState,
+        leader::{Action, Failure, Input, Leader, NOT_LOADED},
+    },
+    time::Instant,
 };
 use ottla_io::Io;
 use ottla_wire::ErrorCode;
 use tokio::sync::{Notify, watch};
 
-use super::Shares;
+use super::{Shares, State};
 use crate::storage::PartitionHandle;
 
 /// How long an acknowledgement waits for its write. Clients time out after 30 s.
@@ -25,21 +29,13 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// Assumed until the first read.
 const INITIAL_RECORD_BYTES: usize = 256;
 
-/// An error, and its message for the client.
-pub(crate) type Failure = (ErrorCode, &'static str);
-
-enum Phase {
-    Loading,
-    Active(Box<SharePartition>),
-    /// The error for clients, and the last durable version.
-    Ended(ErrorCode, u64),
-}
+type Write<'a> = BoxFuture<'a, Result<StoredState, ErrorCode>>;
 
 pub(super) struct Hosted<I: Io> {
     pub(super) key: ShareKey,
     pub(super) handle: PartitionHandle<I>,
     pub(super) leader_epoch: i32,
-    phase: Mutex<Phase>,
+    leader: Mutex<Leader>,
     wakeup: Notify,
     /// Changes when a waiting fetch or acknowledgement may proceed.
     pub(super) progress: watch::Sender<()>,
@@ -55,7 +51,7 @@ impl<I: Io> Hosted<I> {
             key,
             handle,
             leader_epoch,
-            phase: Mutex::new(Phase::Loading),
+            leader: Mutex::new(Leader::new(leader_epoch)),
             wakeup: Notify::new(),
             progress: watch::Sender::new(()),
             reader: tokio::sync::Mutex::new(()),
@@ -63,186 +59,138 @@ impl<I: Io> Hosted<I> {
         })
     }
 
-    fn phase(&self) -> MutexGuard<'_, Phase> {
-        self.phase.lock().unwrap_or_else(PoisonError::into_inner)
+    fn leader(&self) -> MutexGuard<'_, Leader> {
+        self.leader.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn wake(&self) {
         self.wakeup.notify_one();
     }
 
-    pub(super) fn end(&self, error: ErrorCode) {
-        let mut phase = self.phase();
-        *phase = match &*phase {
-            Phase::Loading => Phase::Ended(error, 0),
-            Phase::Active(machine) => Phase::Ended(error, machine.durable_version()),
-            Phase::Ended(..) => return,
-        };
+    pub(super) fn shutdown(&self, io: &I) {
+        self.step(io, Input::Shutdown);
         self.progress.send_replace(());
         self.wake();
     }
 
-    /// Calls the machine, and wakes what its changes concern. `None` while it is loading.
-    pub(super) fn update<T>(
-        &self,
-        step: impl FnOnce(&mut SharePartition) -> T,
-    ) -> Result<Option<T>, ErrorCode> {
-        let mut phase = self.phase();
-        let machine = match &mut *phase {
-            Phase::Loading => return Ok(None),
-            Phase::Active(machine) => machine,
-            Phase::Ended(error, _) => return Err(*error),
+    /// Calls the leader, and wakes what its changes concern.
+    fn with_leader<T>(&self, call: impl FnOnce(&mut Leader) -> T) -> T {
+        let mut leader = self.leader();
+        let observe = |leader: &Leader| {
+            let it = leader.partition()?;
+            Some((it.version(), it.durable_version(), it.deadline()))
         };
-        let observe = |it: &SharePartition| (it.version(), it.durable_version(), it.deadline());
-        let (before, result, after) = (observe(machine), step(machine), observe(machine));
-        if (before.0, before.2) != (after.0, after.2) {
+        let (before, result, after) = (observe(&leader), call(&mut leader), observe(&leader));
+        if before
+            .zip(after)
+            .is_some_and(|(old, new)| (old.0, old.2) != (new.0, new.2))
+        {
             self.wake();
         }
-        if (before.0, before.1) != (after.0, after.1) {
+        if before.map(|it| (it.0, it.1)) != after.map(|it| (it.0, it.1)) {
             self.progress.send_replace(());
         }
-        Ok(Some(result))
+        result
     }
 
-    /// Fails if the version can no longer become durable.
-    fn is_durable(&self, version: u64) -> Result<bool, ErrorCode> {
-        match &*self.phase() {
-            Phase::Loading => Ok(false),
-            Phase::Active(machine) => Ok(machine.durable_version() >= version),
-            Phase::Ended(error, durable) => (*durable >= version).then_some(true).ok_or(*error),
-        }
+    /// Changes the share partition. `None` while it is loading.
+    pub(super) fn update<T>(
+        &self,
+        change: impl FnOnce(&mut SharePartition) -> T,
+    ) -> Result<Option<T>, ErrorCode> {
+        self.with_leader(|it| it.update(change))
+    }
+
+    fn step(&self, io: &I, input: Input) -> Action {
+        self.with_leader(|it| it.step(io.now(), input))
     }
 
     pub(super) async fn run(self: Arc<Self>, shares: Arc<Shares<I>>) {
-        let error = match self.load(&shares).await {
-            Ok(()) => self.serve(&shares).await,
-            Err(error) => error,
-        };
-        shares
-            .state()
-            .partitions
-            .extract_if(&self.key..=&self.key, |_, it| Arc::ptr_eq(it, &self))
-            .for_each(drop);
-        self.end(error);
-    }
-
-    /// Fails if the partition must be dropped.
-    fn check_needed(&self, shares: &Shares<I>) -> Result<(), ErrorCode> {
-        let mut state = shares.state();
-        let is_idle = self.update(|it| it.is_idle())?.unwrap_or(true);
-        if is_idle
-            && !state
-                .sessions
-                .uses(&self.key.group, (self.key.topic_id, self.key.partition))
-        {
-            // Under the lock, so that a new session starts a new task.
-            state
-                .partitions
-                .extract_if(&self.key..=&self.key, |_, it| std::ptr::eq(&**it, self))
-                .for_each(drop);
-            return Err(ErrorCode::NotLeaderOrFollower);
-        }
-        drop(state);
-        self.handle
-            .is_leader_in_epoch(self.leader_epoch)
-            .then_some(())
-            .ok_or(ErrorCode::NotLeaderOrFollower)
-    }
-
-    async fn load(&self, shares: &Shares<I>) -> Result<(), ErrorCode> {
+        let (io, key, epoch) = (&shares.io, &self.key, self.leader_epoch);
+        let (mut action, mut write) = (Action::Check, None);
         loop {
-            self.check_needed(shares)?;
-            let read = shares
-                .persister
-                .call(&self.key, Operation::Read(self.leader_epoch))
-                .await;
-            let config = shares.config(&self.key.group);
-            if let Ok(stored) = &read
-                && let Some(initial) = self
-                    .initial_offset(&shares.io, stored, config.offset_reset)
-                    .await
-            {
-                let mut phase = self.phase();
-                if matches!(*phase, Phase::Loading) {
-                    *phase = Phase::Active(
-                        SharePartition::new(config, stored, self.leader_epoch, initial).into(),
-                    );
+            action = match action {
+                Action::Check => self.check(&shares),
+                Action::Read => {
+                    let read = shares.persister.call(key, Operation::Read(epoch)).await;
+                    self.step(io, Input::Read(read, shares.config(&key.group)))
                 }
-                self.progress.send_replace(());
-                return Ok(());
-            }
-            shares.io.sleep(RETRY_BACKOFF).await;
-            read.err().and_then(permanent_error).map_or(Ok(()), Err)?;
+                Action::List(spec) => {
+                    let isolation = Isolation::ReadUncommitted;
+                    let listed = self.handle.list_offset(spec, isolation, Some(epoch)).await;
+                    self.step(io, Input::Listed(listed.ok().map(|it| it.offset)))
+                }
+                Action::BackOff => {
+                    io.sleep(RETRY_BACKOFF).await;
+                    self.step(io, Input::Timer)
+                }
+                Action::Serve(change, deadline) => {
+                    if let Some(change) = change {
+                        write = Some(self.write(&shares, change).boxed());
+                    }
+                    self.wait(io, &mut write, deadline).await
+                }
+                Action::Stop => break,
+            };
+        }
+        drop(write);
+        self.unregister(&mut shares.state());
+        self.progress.send_replace(());
+    }
+
+    fn check(&self, shares: &Shares<I>) -> Action {
+        let (key, config) = (&self.key, shares.config(&self.key.group));
+        let is_leader = self.handle.is_leader_in_epoch(self.leader_epoch);
+        let mut state = shares.state();
+        let partition = (key.topic_id, key.partition);
+        let input = Input::Checked {
+            is_leader,
+            is_used: state.sessions.uses(&key.group, partition),
+            config,
+        };
+        let action = self.step(&shares.io, input);
+        if action == Action::Stop {
+            // Under the lock, so that a new session starts a new task.
+            self.unregister(&mut state);
+        }
+        action
+    }
+
+    fn unregister(&self, state: &mut State<I>) {
+        let current = state.partitions.get(&self.key);
+        if current.is_some_and(|it| std::ptr::eq(&**it, self)) {
+            state.partitions.remove(&self.key);
         }
     }
 
-    async fn initial_offset(
+    async fn wait(
         &self,
         io: &I,
-        stored: &StoredState,
-        reset: OffsetReset,
-    ) -> Option<i64> {
-        let list = |spec| {
-            self.handle
-                .list_offset(spec, Isolation::ReadUncommitted, Some(self.leader_epoch))
-        };
-        let spec = match reset {
-            _ if stored.start_offset >= 0 => return Some(stored.start_offset),
-            OffsetReset::Earliest => OffsetSpec::Earliest,
-            OffsetReset::Latest => OffsetSpec::Latest,
-            OffsetReset::ByDuration(age) => {
-                let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-                OffsetSpec::Timestamp(io.now().wall.0.saturating_sub(age).max(0))
+        write: &mut Option<Write<'_>>,
+        deadline: Option<Instant>,
+    ) -> Action {
+        let written = async {
+            if let Some(write) = write.as_mut() {
+                write.await
+            } else {
+                pending().await
             }
         };
-        // The end is listed first, so that a record appended between the two is not skipped.
-        let end = list(OffsetSpec::Latest).await.ok()?.offset;
-        Some(list(spec).await.ok()?.offset).map(|offset| if offset < 0 { end } else { offset })
-    }
-
-    async fn serve(&self, shares: &Shares<I>) -> ErrorCode {
-        let mut write: Option<BoxFuture<'_, Result<StoredState, ErrorCode>>> = None;
-        loop {
-            let config = shares.config(&self.key.group);
-            let next = self.check_needed(shares).and_then(|()| {
-                self.update(|machine| {
-                    machine.config = config;
-                    (machine.start_write(), machine.deadline())
-                })
-            });
-            let (change, deadline) = match next {
-                Ok(next) => next.unwrap_or_default(),
-                Err(error) => return error,
-            };
-            if let Some(change) = change {
-                write = Some(self.write(shares, change).boxed());
+        let expired = async {
+            if let Some(at) = deadline {
+                io.sleep_until(at).await
+            } else {
+                pending().await
             }
-            let written = async {
-                if let Some(write) = &mut write {
-                    write.await
-                } else {
-                    pending().await
-                }
-            };
-            let expired = async {
-                if let Some(at) = deadline {
-                    shares.io.sleep_until(at).await
-                } else {
-                    pending().await
-                }
-            };
-            tokio::select! {
-                biased;
-                result = written => {
-                    write = None;
-                    if let Some(error) = result.as_ref().err().copied().and_then(permanent_error) {
-                        return error;
-                    }
-                    let _ = self.update(|machine| machine.on_written(result.is_ok()));
-                }
-                () = expired => drop(self.update(|machine| machine.expire_locks(shares.io.now().monotonic))),
-                () = self.wakeup.notified() => {}
+        };
+        tokio::select! {
+            biased;
+            result = written => {
+                *write = None;
+                self.step(io, Input::Written(result.map(drop)))
             }
+            () = expired => self.step(io, Input::Timer),
+            () = self.wakeup.notified() => Action::Check,
         }
     }
 
@@ -263,18 +211,6 @@ impl<I: Io> Hosted<I> {
     }
 }
 
-/// What clients get if the coordinator's error means that a retry cannot succeed.
-fn permanent_error(error: ErrorCode) -> Option<ErrorCode> {
-    match error {
-        ErrorCode::FencedLeaderEpoch | ErrorCode::FencedStateEpoch => {
-            Some(ErrorCode::NotLeaderOrFollower)
-        }
-        // The group has not initialized the partition, or has deleted its state.
-        ErrorCode::InvalidRequest => Some(ErrorCode::UnknownServerError),
-        _ => None,
-    }
-}
-
 impl<I: Io> Shares<I> {
     /// Applies acknowledgements now. The future completes when they are durable.
     pub(crate) fn acknowledge(
@@ -283,26 +219,19 @@ impl<I: Io> Shares<I> {
         member: &str,
         batches: &[Acknowledgement<'_>],
     ) -> impl Future<Output = Result<(), Failure>> + Send + use<I> {
-        const GONE: &str = "The share partition is not loaded on this broker.";
         let (io, hosted) = (self.io.clone(), self.state().partitions.get(key).cloned());
         let applied = hosted
-            .ok_or((ErrorCode::UnknownTopicOrPartition, GONE))
+            .ok_or((ErrorCode::UnknownTopicOrPartition, NOT_LOADED))
             .and_then(|hosted| {
-                let step = |it: &mut SharePartition| {
-                    it.acknowledge(io.now().monotonic, member, batches)
-                        .map(|()| it.version())
-                };
-                let result = hosted.update(step).map_err(|error| (error, GONE))?;
-                Ok((
-                    result.ok_or((ErrorCode::InvalidRecordState, GONE))??,
-                    hosted,
-                ))
+                let now = io.now().monotonic;
+                let receipt = hosted.with_leader(|it| it.acknowledge(now, member, batches))?;
+                Ok((receipt, hosted))
             });
         async move {
-            let (version, hosted) = applied?;
+            let (receipt, hosted) = applied?;
             let mut progress = hosted.progress.subscribe();
             let durable = async {
-                while !hosted.is_durable(version).map_err(|error| (error, GONE))? {
+                while !hosted.leader().is_durable(receipt)? {
                     let _ = progress.changed().await;
                 }
                 Ok(())

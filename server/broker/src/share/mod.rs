@@ -125,9 +125,7 @@ impl<I: Io> Shares<I> {
     /// Ends the tasks of all partitions.
     pub(crate) fn shutdown(&self) {
         let partitions = std::mem::take(&mut self.state().partitions);
-        partitions
-            .values()
-            .for_each(|it| it.end(ottla_wire::ErrorCode::NotLeaderOrFollower));
+        partitions.values().for_each(|it| it.shutdown(&self.io));
     }
 
     fn of_group(&self, group: &Str) -> Vec<Arc<Hosted<I>>> {
