@@ -4,6 +4,8 @@
 //! Requests that arrive meanwhile wait, and then share one record. The completion of a transaction
 //! thus shares its record with the start of the next.
 
+mod invariants;
+
 use alloc::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     vec::Vec,
@@ -121,6 +123,9 @@ impl Coordinator for TransactionShard {
             }
             (Input::Timer, _) => self.on_timer(now, out),
             (Input::Replayed(_) | Input::LoadDone | Input::Event(_), _) => {}
+        }
+        if cfg!(debug_assertions) {
+            self.assert_invariants();
         }
         if let Some(sampled) = sampled {
             probe::MACHINE.report(sampled, self.abstract_state());
@@ -281,6 +286,9 @@ impl TransactionShard {
             .into_iter()
             .chain(retry);
         self.wakeups.extend(wakeups.map(|at| (at, id.clone())));
+        if cfg!(debug_assertions) {
+            self.assert_work(now, id, &work);
+        }
         let is_open = work.times_out_at.is_some()
             || self.ids.get(id).is_some_and(|it| it.status.is_prepared());
         if is_open || work.is_writing || work.is_acting || !work.waiting.is_empty() {
