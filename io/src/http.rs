@@ -1,10 +1,10 @@
-//! One HTTP request to an identity provider: for its keys, or for a token.
+//! Single HTTP requests: to an identity provider for its keys or a token, and to a node.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::{Request, Uri, client::conn::http1, header};
+use hyper::{Request, Uri, body::Incoming, client::conn::http1, header, http::request::Builder};
 use hyper_util::rt::TokioIo;
 use ottla_core::{
     limits::{
@@ -16,6 +16,7 @@ use ottla_core::{
 use crate::{
     Io, Net,
     disk::read_credential_file,
+    real::RealIo,
     tls::{Tls, TlsSettings, Transport},
 };
 
@@ -155,6 +156,75 @@ async fn send<I: Io>(
     tls: Option<&Tls>,
     form: Option<&Form>,
 ) -> Result<Response, Error> {
+    let request = Request::builder().header(header::ACCEPT, "application/json");
+    let (request, body) = match form {
+        None => (request, String::new()),
+        Some(form) => (
+            request
+                .method("POST")
+                .header(header::AUTHORIZATION, form.authorization.expose())
+                .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded"),
+            form.body.clone(),
+        ),
+    };
+    let read = |response: hyper::Response<Incoming>| async move {
+        if let Some(location) = response.headers().get(header::LOCATION)
+            && response.status().is_redirection()
+            && form.is_none()
+        {
+            let target = redirect_target(uri, location.to_str()?);
+            return Ok(Response::Redirect(
+                target.ok_or("a redirect is invalid, or changes the scheme")?,
+            ));
+        }
+        if !response.status().is_success() {
+            return Err(format!("the response has status {}", response.status()).into());
+        }
+        let body = Limited::new(response.into_body(), CREDENTIAL_FILE_BYTES_MAX);
+        Ok(Response::Body(body.collect().await?.to_bytes()))
+    };
+    exchange(io, uri, tls, request, body, read).await
+}
+
+/// Sends a request such as `GET /metrics` to `HOST:PORT` without TLS. Returns whether the status is
+/// 200, and the first `bytes_max` bytes of the body. The error of an unreachable or silent server
+/// is a [`std::io::Error`].
+#[doc(hidden)]
+pub async fn call(
+    io: &RealIo,
+    address: &str,
+    line: &str,
+    body: &str,
+    timeout: Duration,
+    bytes_max: usize,
+) -> Result<(bool, Vec<u8>), Error> {
+    let (method, path) = line.split_once(' ').ok_or("the request has no method")?;
+    let uri = format!("http://{address}{path}").parse()?;
+    let read = |mut response: hyper::Response<Incoming>| async move {
+        let mut body = Vec::new();
+        while body.len() < bytes_max
+            && let Some(frame) = response.frame().await
+        {
+            body.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        }
+        body.truncate(bytes_max);
+        Ok((response.status() == 200, body))
+    };
+    let request = Request::builder().method(method);
+    let response = Box::pin(exchange(io, &uri, None, request, body.to_owned(), read));
+    let response = crate::Clock::timeout(io, timeout, response).await;
+    response.ok_or(std::io::Error::from(std::io::ErrorKind::TimedOut))?
+}
+
+/// Sends a request on a new connection, which stays open while `read` runs.
+async fn exchange<I: Io, T, F: Future<Output = Result<T, Error>>>(
+    io: &I,
+    uri: &Uri,
+    tls: Option<&Tls>,
+    request: Builder,
+    body: String,
+    read: impl FnOnce(hyper::Response<Incoming>) -> F,
+) -> Result<T, Error> {
     let host = uri.host().unwrap_or_default();
     let port = uri
         .port_u16()
@@ -177,35 +247,12 @@ async fn send<I: Io>(
     let authority = uri
         .port()
         .map_or(host.to_owned(), |port| format!("{host}:{port}"));
-    let request = Request::get(uri.path_and_query().map_or("/", |it| it.as_str()))
+    let request = request
+        .uri(uri.path_and_query().map_or("/", |it| it.as_str()))
         .header(header::HOST, authority)
-        .header(header::ACCEPT, "application/json");
-    let request = match form {
-        None => request.body(Full::<Bytes>::default())?,
-        Some(form) => request
-            .method("POST")
-            .header(header::AUTHORIZATION, form.authorization.expose())
-            .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
-            .body(form.body.clone().into())?,
-    };
+        .body(Full::<Bytes>::from(body))?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let exchange = async move {
-        let response = sender.send_request(request).await?;
-        if let Some(location) = response.headers().get(header::LOCATION)
-            && response.status().is_redirection()
-            && form.is_none()
-        {
-            let target = redirect_target(uri, location.to_str()?);
-            return Ok(Response::Redirect(
-                target.ok_or("a redirect is invalid, or changes the scheme")?,
-            ));
-        }
-        if !response.status().is_success() {
-            return Err(format!("the response has status {}", response.status()).into());
-        }
-        let body = Limited::new(response.into_body(), CREDENTIAL_FILE_BYTES_MAX);
-        Ok(Response::Body(body.collect().await?.to_bytes()))
-    };
+    let exchange = async move { read(sender.send_request(request).await?).await };
     let drive = async {
         // The exchange reports the connection's errors.
         let _ = connection.await;

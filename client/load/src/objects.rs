@@ -1,52 +1,32 @@
-//! Object stores, through the `object_store` crate: S3 and compatible stores, Google Cloud Storage
-//! and Azure.
+//! A bucket as the loader's store.
 //!
-//! They have no rename, so a file is published by a server-side copy and a delete. A decision is
-//! committed with a conditional put (`If-None-Match` or its equivalent), which all three have
-//! supported since 2024.
+//! It has no rename, so a file is published by a server-side copy and a delete. A decision is
+//! committed with a conditional put (`If-None-Match` or its equivalent), which S3, Google Cloud
+//! Storage and Azure have supported since 2024.
 
 use std::{
+    io::{Error, ErrorKind},
     ops::Range,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use bytes::Bytes;
-use futures_util::TryStreamExt as _;
-use object_store::{
-    Error, ObjectMeta, ObjectStore, ObjectStoreExt as _, PutMode, buffered::BufWriter,
-    client::HttpError, path::Path,
-};
 use ottla_client::load::{Store, StoreError, StoreFile};
-pub(crate) use ottla_io::objects::cloud::prepare_tls;
-use ottla_io::objects::cloud::{PART_BYTES, connect, found, reason};
-use tokio::io::AsyncWriteExt as _;
-
-/// The maximum number of parts in flight per file.
-const PARTS: usize = 2;
-/// Permanent S3 error codes. The HTTP status may be ambiguous or lost.
-const PERMANENT_CODES: [&str; 8] = [
-    "(AccessDenied)",
-    "(AuthorizationHeaderMalformed)",
-    "(ExpiredToken)",
-    "(InvalidAccessKeyId)",
-    "(InvalidBucketName)",
-    "(InvalidToken)",
-    "(NotImplemented)",
-    "(SignatureDoesNotMatch)",
-];
+pub(crate) use ottla_cloud::prepare_tls;
+use ottla_cloud::{CloudStore, connect, is_permanent};
+use ottla_io::objects::{ObjectStore as _, ObjectWriter};
+use tokio::sync::Mutex;
 
 /// A store rooted at a prefix in a bucket.
 #[derive(Clone)]
-pub(crate) struct Objects {
-    store: Arc<dyn ObjectStore>,
-    root: Path,
-}
+pub(crate) struct Objects(Arc<CloudStore>);
 
 /// An object that is being written.
 pub(crate) struct ObjectFile {
-    /// Never contended, because only the owner writes. The mutex makes the type `Sync`.
-    writer: Mutex<BufWriter>,
-    path: Path,
+    /// Never locked. The mutex makes the type `Sync`.
+    writer: Mutex<Box<dyn ObjectWriter>>,
+    store: Objects,
+    name: String,
     len: u64,
 }
 
@@ -57,95 +37,55 @@ impl Objects {
         let opened = connect(url, "hdfs, s3, gs, az, abfs and file");
         let (store, root) =
             opened.map_err(|why| StoreError::permanent(format!("use {url}"), why))?;
-        Ok(Self { store, root })
+        Ok(Self(CloudStore::pipelined(store, root).into()))
     }
 
-    fn path(&self, name: &str) -> Result<Path, StoreError> {
-        let path = format!("{}/{name}", self.root);
-        Path::parse(&path).map_err(|error| StoreError::permanent(format!("use {path}"), error))
-    }
-
-    /// The object's size, or `None` if it does not exist.
-    async fn size(&self, path: &Path) -> Result<Option<u64>, Error> {
-        let object = found(self.store.head(path).await)?;
-        Ok(object.map(|object| object.size))
-    }
-}
-
-fn failed(verb: &str, path: &Path) -> impl Fn(Error) -> StoreError {
-    let what = format!("{verb} {path}");
-    move |error| {
-        let why = reason(&error);
-        match &error {
-            Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => {
-                StoreError::permanent(&what, format!("access is denied: {why}"))
+    fn failed(&self, verb: &str, name: &str) -> impl Fn(Error) -> StoreError {
+        move |error| {
+            let path = self.0.path(name).map_or(name.to_owned(), String::from);
+            let what = format!("{verb} {path}");
+            match error.kind() {
+                ErrorKind::HostUnreachable => StoreError::unreachable(what, error),
+                _ if is_permanent(&error) => StoreError::permanent(what, error),
+                _ => StoreError::transient(what, error),
             }
-            // Callers handle missing objects, so `NotFound` here means a missing bucket.
-            Error::NotFound { .. } | Error::NotImplemented { .. } | Error::NotSupported { .. } => {
-                StoreError::permanent(&what, why)
-            }
-            _ if PERMANENT_CODES.iter().any(|code| why.ends_with(code)) => {
-                StoreError::permanent(&what, why)
-            }
-            _ if is_unreachable(&error) => StoreError::unreachable(&what, why),
-            _ => StoreError::transient(&what, why),
         }
     }
-}
-
-/// Whether the request got no HTTP response at all.
-fn is_unreachable(error: &Error) -> bool {
-    let error: &dyn std::error::Error = error;
-    let mut causes = std::iter::successors(error.source(), |cause| cause.source());
-    causes.any(|cause| cause.is::<HttpError>())
 }
 
 impl Store for Objects {
     type File = ObjectFile;
 
     async fn create(&self, name: &str) -> Result<ObjectFile, StoreError> {
-        let path = self.path(name)?;
-        let writer = BufWriter::with_capacity(self.store.clone(), path.clone(), PART_BYTES);
+        let writer = self.0.create(name).await;
         Ok(ObjectFile {
-            writer: Mutex::new(writer.with_max_concurrency(PARTS)),
-            path,
+            writer: Mutex::new(writer.map_err(self.failed("create", name))?),
+            store: self.clone(),
+            name: name.to_owned(),
             len: 0,
         })
     }
 
     async fn read(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
-        let path = self.path(name)?;
-        let read = async {
-            match found(self.store.get(&path).await)? {
-                Some(object) => found(object.bytes().await),
-                None => Ok(None),
-            }
-        };
-        read.await.map_err(failed("read", &path))
+        let object = self.0.get(name).await.map_err(self.failed("read", name))?;
+        Ok(object.map(|(contents, _)| contents))
     }
 
     async fn read_part(&self, name: &str, part: Range<u64>) -> Result<Option<Bytes>, StoreError> {
-        let path = self.path(name)?;
-        let read = self.store.get_range(&path, part).await;
-        found(read).map_err(failed("read", &path))
-    }
-
-    async fn put_new(&self, name: &str, contents: Bytes) -> Result<bool, StoreError> {
-        let path = self.path(name)?;
-        let put = self
-            .store
-            .put_opts(&path, contents.into(), PutMode::Create.into());
-        match put.await {
-            Ok(_) => Ok(true),
-            Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => Ok(false),
-            Err(error) => Err(failed("write", &path)(error)),
+        match self.0.get_range(name, part).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            read => read.map(Some).map_err(self.failed("read", name)),
         }
     }
 
+    async fn put_new(&self, name: &str, contents: Bytes) -> Result<bool, StoreError> {
+        let put = self.0.put_if(name, contents, None).await;
+        Ok(put.map_err(self.failed("write", name))?.is_some())
+    }
+
     async fn replace(&self, name: &str, contents: Bytes) -> Result<(), StoreError> {
-        let path = self.path(name)?;
-        let put = self.store.put(&path, contents.into()).await;
-        put.map(drop).map_err(failed("replace", &path))
+        let put = self.0.put(name, contents).await;
+        put.map_err(self.failed("replace", name))
     }
 
     /// Some S3-compatible stores ignore the condition.
@@ -158,52 +98,18 @@ impl Store for Objects {
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<bool, StoreError> {
-        let (from, to) = (self.path(from)?, self.path(to)?);
-        let moved = async {
-            let Some(whole) = self.size(&from).await? else {
-                return Ok(self.size(&to).await?.is_some());
-            };
-            // Azure's copies may complete after the response. A retry then finds the full size.
-            if self.size(&to).await? != Some(whole) {
-                found(self.store.copy(&from, &to).await)?;
-                if self.size(&to).await? != Some(whole) {
-                    return Err(Error::Generic {
-                        store: "",
-                        source: "the copy is not complete yet".into(),
-                    });
-                }
-            }
-            found(self.store.delete(&from).await)?;
-            Ok(true)
-        };
-        moved.await.map_err(failed("rename to", &to))
+        let moved = self.0.rename(from, to).await;
+        moved.map_err(self.failed("rename to", to))
     }
 
     async fn list(&self, directory: &str) -> Result<Vec<String>, StoreError> {
-        let path = self.path(directory)?;
-        let objects = self.store.list(Some(&path)).try_collect::<Vec<_>>().await;
-        let name = |object: ObjectMeta| {
-            let name = object.location.as_ref().strip_prefix(path.as_ref())?;
-            Some(name.trim_start_matches('/').to_owned())
-        };
-        match found(objects).map_err(failed("list", &path))? {
-            Some(objects) => Ok(objects.into_iter().filter_map(name).collect()),
-            None => Ok(Vec::new()),
-        }
+        let names = self.0.list(directory).await;
+        names.map_err(self.failed("list", directory))
     }
 
     async fn remove(&self, name: &str) -> Result<(), StoreError> {
-        let path = self.path(name)?;
-        let removed = found(self.store.delete(&path).await);
-        removed.map(drop).map_err(failed("remove", &path))
-    }
-}
-
-impl ObjectFile {
-    fn writer(&mut self) -> &mut BufWriter {
-        self.writer
-            .get_mut()
-            .unwrap_or_else(PoisonError::into_inner)
+        let removed = self.0.delete(name).await;
+        removed.map_err(self.failed("remove", name))
     }
 }
 
@@ -211,86 +117,31 @@ impl StoreFile for ObjectFile {
     async fn write(&mut self, pieces: Vec<Bytes>) -> Result<(), StoreError> {
         for piece in pieces {
             self.len += piece.len() as u64;
-            let written = self.writer().put(piece).await;
-            written.map_err(|error| failed("write", &self.path)(error))?;
+            let written = self.writer.get_mut().write(piece).await;
+            written.map_err(self.store.failed("write", &self.name))?;
         }
         Ok(())
     }
 
-    async fn close(mut self) -> Result<u64, StoreError> {
-        let ended = self.writer().shutdown().await;
-        ended.map_err(|error| {
-            failed("close", &self.path)(Error::Generic {
-                store: "",
-                source: error.into(),
-            })
-        })?;
-        Ok(self.len)
+    async fn close(self) -> Result<u64, StoreError> {
+        let failed = self.store.failed("close", &self.name);
+        match self.writer.into_inner().finish().await {
+            // The store has forgotten the upload, for example after a repeated request.
+            Err(error) if error.kind() == ErrorKind::NotFound => Err(failed(Error::other(error))),
+            finished => finished.map(|()| self.len).map_err(failed),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use object_store::{client::HttpErrorKind, memory::InMemory};
     use ottla_io::real;
 
     use super::*;
 
-    const STATUS: &str = "Server returned non-2xx status code: ";
-
-    #[test]
-    fn store_errors_are_one_line_and_classified_for_retry() {
-        let of = |error| {
-            let error = failed("write", &Path::from("topics/t"))(error);
-            assert!(!error.to_string().contains('\n'), "{error}");
-            (error.why, error.is_final)
-        };
-        let response = |status: &str, body: &str| format!("{STATUS}{status}: {body}").into();
-        let body = "<?xml version=\"1.0\"?>\n<Error><Code>InvalidAccessKeyId</Code>\
-            <Message>The key does not exist in our records.</Message></Error>";
-        let denied = |body| Error::PermissionDenied {
-            path: "topics/t".to_owned(),
-            source: response("403 Forbidden", body),
-        };
-        let classified = of(denied(body));
-        let why = "access is denied: The key does not exist in our records (InvalidAccessKeyId)";
-        assert_eq!(classified, (why.into(), true));
-        // A HEAD response has no body.
-        let classified = of(denied(""));
-        assert_eq!(classified, ("access is denied: 403 Forbidden".into(), true));
-        let generic = |status, code: &str| {
-            let body = format!("<Code>{code}</Code>\n<Message>No.\nAnd more.</Message>");
-            let source = response(status, &body);
-            of(Error::Generic {
-                store: "S3",
-                source,
-            })
-        };
-        let expired = generic("400 Bad Request", "ExpiredToken");
-        assert_eq!(expired, ("No (ExpiredToken)".into(), true));
-        assert!(generic("501 Not Implemented", "NotImplemented").1);
-        assert!(!generic("503 Service Unavailable", "SlowDown").1);
-    }
-
-    #[test]
-    fn busy_store_is_reachable_and_refused_connection_is_not() {
-        let is_silence = |source| {
-            let store = "S3";
-            let error = failed("read", &Path::from("t"))(Error::Generic { store, source });
-            error.is_silence
-        };
-        assert!(!is_silence(format!("{STATUS}503 Slow Down").into()));
-        let refused = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
-        let refused = HttpError::new(HttpErrorKind::Connect, refused);
-        assert!(is_silence(refused.into()));
-    }
-
     #[test]
     fn rename_is_idempotent_and_replaces_partial_copy() {
-        let store = Objects {
-            store: Arc::new(InMemory::new()),
-            root: Path::from("topics"),
-        };
+        let store = Objects(CloudStore::in_memory().into());
         let moved = real::run(|_| async move {
             let put = async |name, text: &'static str| store.put_new(name, text.into()).await;
             assert!(put("whole", "abc").await? && put("part", "a").await?);

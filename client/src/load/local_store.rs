@@ -10,7 +10,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use ottla_io::{Disk, File as _, Io, OpenMode, TaskLost};
+use ottla_io::{
+    Disk, File as _, Io, OpenMode, TaskLost,
+    objects::{FolderStore, ObjectStore as _},
+};
 
 use super::store::{Store, StoreError, StoreFile};
 use crate::sync::lock;
@@ -43,6 +46,12 @@ impl<I: Io> LocalStore<I> {
             root: root.into().into(),
             created_dirs: Arc::default(),
         }
+    }
+
+    /// The same directory as an object store. Writes do not go through it, because loaders of all
+    /// releases must share one lock file, and sync a file only when they close it.
+    fn folder(&self) -> FolderStore<I> {
+        FolderStore::new(self.io.clone(), self.root.to_path_buf())
     }
 
     /// Creates the file's parent directories, and syncs them so that they are durable.
@@ -177,13 +186,8 @@ impl<I: Io> Store for LocalStore<I> {
 
     async fn read_part(&self, name: &str, part: Range<u64>) -> Result<Option<Bytes>, StoreError> {
         let path = self.root.join(name);
-        let read = async {
-            let file = self.io.disk().open(&path, OpenMode::Read).await?;
-            let len = part.end.saturating_sub(part.start);
-            let len = usize::try_from(len).unwrap_or(usize::MAX);
-            file.read_at(part.start, len).await
-        };
-        match read.await {
+        let part = part.start..part.end.max(part.start);
+        match self.folder().get_range(name, part).await {
             Ok(bytes) => Ok(Some(bytes)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(failed("read", &path)(error)),
@@ -209,33 +213,13 @@ impl<I: Io> Store for LocalStore<I> {
     }
 
     async fn list(&self, directory: &str) -> Result<Vec<String>, StoreError> {
-        let root = self.root.join(directory);
-        let mut names = Vec::new();
-        let mut below = vec![String::new()];
-        while let Some(inner) = below.pop() {
-            let path = root.join(&inner);
-            let entries = match self.io.disk().list(&path).await {
-                Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                entries => entries.map_err(failed("list", &path))?,
-            };
-            for entry in entries {
-                match entry.is_dir {
-                    true => below.push(format!("{inner}{}/", entry.name)),
-                    false => names.push(format!("{inner}{}", entry.name)),
-                }
-            }
-        }
-        Ok(names)
+        let names = self.folder().list(directory).await;
+        names.map_err(failed("list", &self.root.join(directory)))
     }
 
     async fn remove(&self, name: &str) -> Result<(), StoreError> {
-        let path = self.root.join(name);
-        match self.io.disk().remove_file(&path).await {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                Err(failed("remove", &path)(error))
-            }
-            _ => Ok(()),
-        }
+        let removed = self.folder().delete(name).await;
+        removed.map_err(failed("remove", &self.root.join(name)))
     }
 }
 

@@ -15,6 +15,8 @@
 //! # }
 //! ```
 
+#[doc(hidden)]
+pub mod grant;
 mod login;
 mod oauth;
 mod properties;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::Mutex;
 
-use super::{ObjectStore, ObjectWriter, Version};
+use super::{ObjectStore, ObjectWriter, Version, version_of};
 use crate::{Disk, File, Io, OpenMode};
 
 /// The file whose lock a process holds during a conditional write.
@@ -98,10 +98,10 @@ impl<I: Io> FolderStore<I> {
         }
         let _lock = self.lock().await?;
         let current = found(self.io.disk().read(path).await)?;
-        if current.map(|it| Version::of_contents(&it)) != expected {
+        if current.map(|it| version_of(&it)) != expected {
             return Ok(None);
         }
-        let version = Version::of_contents(&contents);
+        let version = version_of(&contents);
         self.io
             .disk()
             .replace(path, contents)
@@ -121,7 +121,7 @@ impl<I: Io> ObjectStore for FolderStore<I> {
     fn get<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<(Bytes, Version)>>> {
         Box::pin(async move {
             let contents = found(self.io.disk().read(&self.root.join(name)).await)?;
-            Ok(contents.map(|it| (it.clone(), Version::of_contents(&it))))
+            Ok(contents.map(|it| (it.clone(), version_of(&it))))
         })
     }
 

@@ -54,7 +54,7 @@ impl Location {
             #[cfg(not(feature = "cloud"))]
             Self::Cloud(_) => Err(io::Error::new(
                 io::ErrorKind::Unsupported,
-                "this build supports only file URLs: use the release archive, or build with `--features cloud`",
+                "a bucket needs the `cloud` feature of this library",
             )),
         }
     }

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, ready};
 
-use super::{ObjectStore, ObjectWriter, Version};
+use super::{ObjectStore, ObjectWriter, Version, version_of};
 
 /// Clones share the objects. Each call takes effect before it returns its future.
 #[derive(Clone, Default)]
@@ -34,7 +34,7 @@ impl ObjectStore for MemoryStore {
         let found = self
             .objects()
             .get(name)
-            .map(|it| (it.clone(), Version::of_contents(it)));
+            .map(|it| (it.clone(), version_of(it)));
         Box::pin(ready(Ok(found)))
     }
 
@@ -53,12 +53,8 @@ impl ObjectStore for MemoryStore {
         expected: Option<&'a Version>,
     ) -> BoxFuture<'a, Result<Option<Version>>> {
         let mut objects = self.objects();
-        let is_expected = objects
-            .get(name)
-            .map(|it| Version::of_contents(it))
-            .as_ref()
-            == expected;
-        let version = is_expected.then(|| Version::of_contents(&contents));
+        let is_expected = objects.get(name).map(|it| version_of(it)).as_ref() == expected;
+        let version = is_expected.then(|| version_of(&contents));
         if is_expected {
             objects.insert(name.to_owned(), contents);
         }

@@ -3,78 +3,24 @@
 //! A name is a relative path with `/` as its separator. A completed write is durable. A write that
 //! fails or is dropped may still take effect, even later.
 
-#[cfg(feature = "cloud")]
-pub mod cloud;
 mod folder;
 mod location;
 mod memory;
 #[cfg(test)]
 mod tests;
 
-use std::{fmt, io::Result, ops::Range};
-
-use bytes::Bytes;
-use futures_util::future::BoxFuture;
+#[cfg(feature = "cloud")]
+#[doc(inline)]
+pub use ottla_cloud as cloud;
+#[doc(inline)]
+pub use ottla_objects::{ObjectStore, ObjectWriter, Version};
 
 pub use self::{folder::FolderStore, location::Location, memory::MemoryStore};
 
-/// Identifies the contents of an object. A store may derive it from them.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Version {
-    tag: Option<String>,
-    generation: Option<String>,
-}
-
-impl Version {
-    fn of_contents(contents: &[u8]) -> Self {
-        let digest = ring::digest::digest(&ring::digest::SHA256, contents);
-        Self {
-            tag: Some(format!("{digest:?}")),
-            generation: None,
-        }
+fn version_of(contents: &[u8]) -> Version {
+    let digest = ring::digest::digest(&ring::digest::SHA256, contents);
+    Version {
+        tag: Some(format!("{digest:?}")),
+        generation: None,
     }
-}
-
-/// A bucket, or a part of one.
-pub trait ObjectStore: fmt::Debug + Send + Sync + 'static {
-    /// Reads a whole object, or returns `None` if it does not exist. It sees every completed write.
-    fn get<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<(Bytes, Version)>>>;
-
-    /// Reads a part of an object. Fails with `NotFound` if it does not exist. A part that extends
-    /// past the end fails or is shortened.
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> BoxFuture<'a, Result<Bytes>>;
-
-    /// Atomically writes an object if it has the `expected` version; `None` expects no object.
-    /// Returns the new version, or `None` if the condition does not hold. A store that has retried
-    /// the request may return `None` although the first attempt has succeeded.
-    fn put_if<'a>(
-        &'a self,
-        name: &'a str,
-        contents: Bytes,
-        expected: Option<&'a Version>,
-    ) -> BoxFuture<'a, Result<Option<Version>>>;
-
-    /// Starts to write an object whose name is never used again. A part of it may be visible early.
-    fn create<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Box<dyn ObjectWriter>>>;
-
-    /// The names of all objects below `directory`, relative to it. The list may be outdated.
-    fn list<'a>(&'a self, directory: &'a str) -> BoxFuture<'a, Result<Vec<String>>>;
-
-    /// Deletes an object, if it exists.
-    fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>>;
-
-    /// Removes what is left of a directory whose objects have been deleted.
-    fn remove_directory<'a>(&'a self, directory: &'a str) -> BoxFuture<'a, Result<()>> {
-        let _ = directory;
-        Box::pin(async { Ok(()) })
-    }
-}
-
-/// An object that is being written.
-pub trait ObjectWriter: Send {
-    /// Appends bytes.
-    fn write(&mut self, bytes: Bytes) -> BoxFuture<'_, Result<()>>;
-
-    /// Completes the object.
-    fn finish(self: Box<Self>) -> BoxFuture<'static, Result<()>>;
 }

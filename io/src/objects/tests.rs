@@ -1,4 +1,4 @@
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Result};
 
 use futures_util::future::join_all;
 
@@ -53,8 +53,7 @@ fn all_stores_behave_alike() {
     let root = directory.path().join("not/yet/created");
     let checked = real::run(|io| async move {
         conforms(&MemoryStore::default()).await?;
-        #[cfg(feature = "cloud")]
-        conforms(&cloud::CloudStore::in_memory()).await?;
+        conforms(&ottla_cloud::CloudStore::in_memory()).await?;
         conforms(&FolderStore::new(io, root)).await
     });
     checked.unwrap().unwrap();

@@ -4,16 +4,19 @@
 
 use std::time::Duration;
 
+pub(super) use ottla_faults::defaults::AHEAD_MS;
+use ottla_faults::{
+    DelayDistribution,
+    defaults::{BYTES_PER_SECOND, SLOWDOWN},
+};
+
 use super::{
-    fault::{Distribution, Fault, Kind},
+    fault::{Fault, Kind},
     topology::NodeId,
 };
 
-/// The defaults of the parameters.
+/// The default for `slow-network`.
 const LATENCY: Duration = Duration::from_millis(200);
-const BYTES_PER_SECOND: u64 = 100_000;
-const SLOWDOWN: u32 = 60;
-pub(super) const AHEAD_MS: i64 = 60_000;
 
 /// Faults are numbered in the order of their start.
 pub(super) type FaultId = u64;
@@ -67,7 +70,7 @@ impl NodeConditions {
                 Kind::DiskFull => all.free_bytes = Some(with.free_bytes.unwrap_or(0)),
                 Kind::StallDisk => all.sync_time = Duration::MAX,
                 Kind::SlowDisk => {
-                    let millis = with.slowdown.unwrap_or(SLOWDOWN).into();
+                    let millis = with.times.unwrap_or(SLOWDOWN).into();
                     all.sync_time = all.sync_time.max(Duration::from_millis(millis));
                 }
                 Kind::ClockSkew | Kind::PastRetention => {
@@ -130,10 +133,10 @@ impl Link {
                 len as f64 / with.bytes_per_second.unwrap_or(BYTES_PER_SECOND) as f64
             }
             (Kind::SlowNetwork, with) => {
-                let factor = match with.distribution {
-                    None | Some(Distribution::Constant) => 1.0,
-                    Some(Distribution::Uniform) => 2.0 * random,
-                    Some(Distribution::Exponential) => -(1.0 - random).ln(),
+                let factor = match with.spread {
+                    None | Some(DelayDistribution::Constant) => 1.0,
+                    Some(DelayDistribution::Uniform) => 2.0 * random,
+                    Some(DelayDistribution::Exponential) => -(1.0 - random).ln(),
                 };
                 with.latency.map_or(LATENCY, |it| it.0).as_secs_f64() * factor.abs()
             }

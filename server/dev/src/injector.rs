@@ -1,110 +1,33 @@
 //! Starts and ends faults.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::sync::{Arc, atomic::Ordering};
 
 use futures_util::future::join_all;
 use ottla_io::{Clock, Spawn};
 use ottla_wire::Str;
-use serde::Serialize;
-use tokio::sync::watch;
 
 use super::{
     actions,
     cluster::Cluster,
     conditions::{AHEAD_MS, Active, FaultId, Party},
     fault::{Fault, Kind, Span},
+    fault_state::{Entry, State},
     lock,
     targets::{self, Context},
     timeline::Lane,
     topology::{self, Member, NodeId},
-    triggers::{Armed, Effect, Passing, Triggers, Verdict},
+    triggers::{Armed, Effect, Passing, Verdict},
 };
 
 /// Each connection checks the faults that are active or armed for each message.
 const PENDING_MAX: usize = 1000;
 
-/// The history has the latest faults: those of several hours at the default rate.
-const HISTORY_MAX: usize = 10_000;
-
-pub(super) struct Injector {
-    pub(super) triggers: Triggers,
-    pub(super) history: VecDeque<Entry>,
-    /// Changes when the cluster is healed, which cancels everything that is planned.
-    heals: watch::Sender<()>,
-}
-
-/// A fault in the history.
-#[derive(Clone, Debug, Serialize)]
-pub(super) struct Entry {
-    id: FaultId,
-    pub(super) fault: Kind,
-    description: String,
-    pub(super) state: State,
-    /// When it was armed, cancelled or started, in milliseconds since the cluster started.
-    at_ms: u64,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum State {
-    /// It waits for a message.
-    Armed,
-    Active,
-    Done,
-    /// It was still armed when it expired, or when the cluster was healed.
-    Cancelled,
-    Failed,
-}
-
 /// The message that has triggered a fault.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Cause {
+struct Cause {
     context: Context,
     /// The group and the id of the member that sent the request.
-    pub(super) member: Option<(Str, Str)>,
-}
-
-impl Injector {
-    pub(super) fn new(seed: u64) -> Self {
-        Self {
-            triggers: Triggers::new(seed),
-            history: VecDeque::new(),
-            heals: watch::Sender::new(()),
-        }
-    }
-
-    fn record(&mut self, now: Duration, entry: Entry) {
-        let at_ms = now.as_millis() as u64;
-        let entry = Entry { at_ms, ..entry };
-        match self.history.iter_mut().rfind(|it| it.id == entry.id) {
-            Some(old) => *old = entry,
-            None => self.history.push_back(entry),
-        }
-        if self.history.len() > HISTORY_MAX {
-            self.history.pop_front();
-        }
-    }
-
-    fn entry(&self, id: FaultId) -> Option<Entry> {
-        self.history.iter().rfind(|it| it.id == id).cloned()
-    }
-
-    /// Moves a fault from the state `from` to `to`. Returns false if it is in another state.
-    fn advance(&mut self, now: Duration, id: FaultId, (from, to): (State, State)) -> bool {
-        let Some(entry) = self.entry(id).filter(|it| it.state == from) else {
-            return false;
-        };
-        let at = match from {
-            State::Armed => now,
-            _ => Duration::from_millis(entry.at_ms),
-        };
-        self.record(at, Entry { state: to, ..entry });
-        true
-    }
+    member: Option<(Str, Str)>,
 }
 
 impl Cluster {
@@ -116,7 +39,8 @@ impl Cluster {
     pub(super) fn check(&self, fault: &Fault) -> Result<(), String> {
         fault.check()?;
         targets::check(fault, &self.members())?;
-        if let Some(changes) = &fault.with.config {
+        let changes = &fault.with.config;
+        if !changes.is_empty() {
             topology::check_keys(changes)?;
             let mut config = self.nodes[0].config();
             config.extend(changes.clone());
@@ -285,7 +209,10 @@ impl Cluster {
                 return Ok(());
             }
             _ if kind.acts_on_metadata() => {
-                text = format!("{kind}: {}", actions::perform(self, &fault, &cause).await?);
+                text = format!(
+                    "{kind}: {}",
+                    actions::perform(self, &fault, cause.member.as_ref()).await?
+                );
             }
             Kind::Reset => self.reset(&nodes),
             Kind::ClockJump => {
@@ -321,7 +248,8 @@ impl Cluster {
         if kind == Kind::PastRetention {
             active.fault.with.ahead_ms = Some(actions::past_retention_ms(self));
         }
-        if let Some(config) = &active.fault.with.config {
+        let config = &active.fault.with.config;
+        if !config.is_empty() {
             nodes
                 .iter()
                 .for_each(|it| self.node(*it).reconfigure(config));

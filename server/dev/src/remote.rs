@@ -3,14 +3,13 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
-use ottla_io::{Clock, Disk, File, Io, Net, OpenMode, real::RealIo};
+use ottla_io::{Disk, File, Io, OpenMode, http, real::RealIo};
 use ottla_tools::tool::{self, Failure};
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{
     DEFAULT_API_PORT,
-    fault::{Event, Fault, Kind, Parameters, Span, Trigger},
+    fault::{Event, Fault, Kind, Span, Trigger},
     report::Report,
 };
 
@@ -20,7 +19,7 @@ const API_VARIABLE: &str = "OTTLA_DEV_API";
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Far more than a report with all its lists full.
-const RESPONSE_BYTES_MAX: u64 = 1 << 30;
+const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -68,12 +67,53 @@ pub(super) struct FaultArgs {
     #[arg(long, value_name = "DURATION", requires = "when")]
     delay: Option<Span>,
     #[command(flatten)]
-    with: Parameters,
+    with: ParameterArgs,
     /// A setting with which reconfigure restarts the node; may be repeated.
     #[arg(long = "override", value_name = "KEY=VALUE")]
     overrides: Vec<String>,
     #[command(flatten)]
     api: Api,
+}
+
+/// The `with` table of a fault.
+#[derive(Debug, Args, serde::Serialize)]
+struct ParameterArgs {
+    /// The message to drop or hold, such as response:Produce.
+    #[arg(long, value_name = "EVENT")]
+    message: Option<Event>,
+    /// Affect this share of the messages while the fault lasts, instead of the next one.
+    #[arg(long, value_name = "N")]
+    per_10000: Option<u32>,
+    /// Limit the fault to this topic.
+    #[arg(long)]
+    topic: Option<String>,
+    /// Limit leader-move to this partition.
+    #[arg(long, value_name = "N")]
+    partition: Option<i32>,
+    /// Limit the fault to this group.
+    #[arg(long)]
+    group: Option<String>,
+    /// Limit a network partition to these nodes; `@clients` names the application.
+    #[arg(long, value_name = "NODES", value_delimiter = ',')]
+    peers: Option<Vec<String>>,
+    /// The delay of each message for slow-network and hold-message.
+    #[arg(long, value_name = "DURATION")]
+    latency: Option<Span>,
+    /// The distribution of that delay for slow-network.
+    #[arg(long, value_parser = ["constant", "uniform", "exponential"])]
+    distribution: Option<String>,
+    /// The limit of each connection for bandwidth.
+    #[arg(long, value_name = "N")]
+    bytes_per_second: Option<u64>,
+    /// The space that disk-full leaves.
+    #[arg(long, value_name = "N")]
+    free_bytes: Option<u64>,
+    /// The milliseconds that a sync takes for slow-disk.
+    #[arg(long, value_name = "N")]
+    slowdown: Option<u32>,
+    /// How far clock-skew and clock-jump advance the wall clock; may be negative.
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    ahead_ms: Option<i64>,
 }
 
 #[derive(Debug, Args)]
@@ -112,41 +152,21 @@ impl Api {
         wait: Span,
     ) -> Result<String, Failure> {
         let address = self.address();
-        let parts = address.rsplit_once(':');
-        let parts = parts.and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
-        let (host, port) =
-            parts.ok_or_else(|| Failure::new(format!("{address:?} is not HOST:PORT")))?;
-        let exchange = async {
-            let resolved = io.net().resolve(host, port).await?;
-            let target = resolved.into_iter().find(|it| it.is_ipv4());
-            let mut stream = io
-                .net()
-                .connect(target.ok_or(std::io::ErrorKind::NotFound)?)
-                .await?;
-            // In HTTP/1.0 the response is not chunked, and ends with the connection.
-            let length = body.len();
-            let request = format!(
-                "{line} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {length}\r\n\r\n{body}"
-            );
-            stream.write_all(request.as_bytes()).await?;
-            let mut response = String::new();
-            stream
-                .take(RESPONSE_BYTES_MAX)
-                .read_to_string(&mut response)
-                .await?;
-            Ok(response)
-        };
-        let response = io.timeout(wait.0.saturating_add(TIMEOUT), exchange).await;
-        let response = response.unwrap_or_else(|| Err(std::io::ErrorKind::TimedOut.into()));
-        let response = response.map_err(|error: std::io::Error| {
-            Failure::new(format!("no development cluster at {address}: {error}"))
-                .hint("start one with `ottla dev`, or name its API with --api URL")
-        })?;
-        let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
-        if head.split(' ').nth(1) == Some("200") {
-            return Ok(body.to_owned());
+        let port = address.rsplit_once(':').map(|it| it.1.parse::<u16>());
+        if !matches!(port, Some(Ok(_))) {
+            return Err(Failure::new(format!("{address:?} is not HOST:PORT")));
         }
-        let error = serde_json::from_str::<Value>(body).unwrap_or_default();
+        let timeout = wait.0.saturating_add(TIMEOUT);
+        let response = http::call(io, &address, line, body, timeout, RESPONSE_BYTES_MAX).await;
+        let (is_ok, body) = response.map_err(|error| match error.is::<std::io::Error>() {
+            true => Failure::new(format!("no development cluster at {address}: {error}"))
+                .hint("start one with `ottla dev`, or name its API with --api URL"),
+            false => self.foreign(),
+        })?;
+        if is_ok {
+            return String::from_utf8(body).map_err(|_| self.foreign());
+        }
+        let error = serde_json::from_slice::<Value>(&body).unwrap_or_default();
         Err(error["error"]
             .as_str()
             .map_or_else(|| self.foreign(), Failure::new))
@@ -192,11 +212,16 @@ async fn fault(io: &RealIo, args: FaultArgs) -> Result<(), Failure> {
     let mut fault = Fault {
         node: args.node,
         duration: args.duration,
-        with: args.with,
-        when: args.when.map(|event| Trigger::new(event, skip, delay)),
+        with: serde_json::from_value(serde_json::json!(args.with))
+            .map_err(|error| Failure::new(error.to_string()))?,
+        when: args.when.map(|event| Trigger {
+            skip,
+            delay,
+            ..Trigger::new(event)
+        }),
         ..Fault::new(args.fault.parse::<Kind>().map_err(Failure::new)?)
     };
-    fault.with.config = Some(super::parse_overrides(&args.overrides)?).filter(|it| !it.is_empty());
+    fault.with.config = super::parse_overrides(&args.overrides)?;
     fault.check().map_err(Failure::new)?;
     let body = serde_json::json!(fault).to_string();
     let entry = args

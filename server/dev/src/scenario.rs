@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use ottla_faults::defaults::DURATION;
 use ottla_tools::config_file;
 use serde::{Deserialize, de::IgnoredAny};
 
@@ -10,8 +11,7 @@ use super::{
     topology::{Config, Topology},
 };
 
-/// The simulator's default for a fault's `duration`.
-const DURATION: Span = Span::millis(1000);
+pub(super) type Chaos = ottla_faults::Chaos<Kind>;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -34,14 +34,6 @@ pub(super) struct Topic {
     pub(super) replicas: Option<i16>,
     #[serde(default)]
     pub(super) config: Config,
-}
-
-/// Faults that are generated from the seed.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Chaos {
-    pub(super) kinds: Vec<Kind>,
-    pub(super) every: Span,
 }
 
 #[derive(Debug, Deserialize)]

@@ -52,7 +52,7 @@ fn variants(kind: Kind) -> Vec<Fault> {
         ..Fault::new(kind)
     };
     let when = |event| Fault {
-        when: Some(Trigger::new(event, 0, Span::default())),
+        when: Some(Trigger::new(event)),
         ..Fault::new(kind)
     };
     let on_all = Fault {
@@ -114,11 +114,11 @@ impl Schedule {
             // Clients can then still reach a leader that its followers cannot.
             Kind::Partition | Kind::PartitionInbound | Kind::PartitionOutbound => {
                 let is_partial = self.below(2) == 0 && self.nodes.len() > 1;
-                with.peers = is_partial.then(|| vec!["@servers".to_owned()]);
+                with.peers = Vec::from_iter(is_partial.then(|| "@servers".to_owned()));
             }
             Kind::SlowNetwork => with.latency = Some(Span::millis(self.pick(&[5, 50, 400]))),
             Kind::Bandwidth => with.bytes_per_second = Some(self.pick(&[20_000, 500_000])),
-            Kind::SlowDisk => with.slowdown = Some(self.pick(&[5, 60, 300])),
+            Kind::SlowDisk => with.times = Some(self.pick(&[5, 60, 300])),
             // A larger change would time out transactions, which is fatal for some producers.
             Kind::ClockSkew | Kind::ClockJump => {
                 with.ahead_ms = Some(self.pick(&[-3000, -100, 100, 3000]));

@@ -80,7 +80,7 @@ pub(super) fn peers(
     context: Context,
 ) -> Result<Vec<Party>, String> {
     let mut peers = Vec::new();
-    for name in fault.with.peers.iter().flatten() {
+    for name in &fault.with.peers {
         match name == "@clients" || is_simulated_client(name) {
             true => peers.push(Party::Application),
             false => peers.extend(named(name, members, context)?.into_iter().map(Party::Node)),

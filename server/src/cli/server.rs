@@ -80,7 +80,7 @@ fn check_default_store(config: &BrokerConfig) -> Result<(), &'static str> {
 async fn serve(
     io: RealIo,
     config: BrokerConfig,
-    settings: BrokerSettings,
+    mut settings: BrokerSettings,
     is_trial: bool,
 ) -> ExitCode {
     // Install the handlers before opening anything, so that any later signal causes a clean
@@ -93,6 +93,12 @@ async fn serve(
         true => DirectIo::WhereCheaper,
         false => DirectIo::Never,
     });
+    if let Some(tiered) = &mut settings.tiered {
+        match ottla_tools::tiered::open_store(&io, &tiered.location) {
+            Ok(store) => tiered.store = Some(store),
+            Err(error) => return fail(&format!("ottla.remote.storage.url: {error}")),
+        }
+    }
     let monitor = match Monitor::start(&io, &config).await {
         Ok(monitor) => monitor,
         Err(reason) => return fail(&reason),

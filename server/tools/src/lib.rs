@@ -30,7 +30,7 @@ mod recordings;
 mod scram;
 mod size_limit;
 mod storage;
-mod tiered;
+pub mod tiered;
 pub mod tool;
 mod topic;
 mod topic_describe;

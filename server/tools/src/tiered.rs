@@ -1,10 +1,11 @@
 //! `ottla tiered`: gives a restored or cloned cluster a store that it may write to.
 
-use std::{collections::BTreeSet, io, process::ExitCode};
+use std::{collections::BTreeSet, io, process::ExitCode, sync::Arc};
 
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use ottla_client::admin::{Admin, ConfigAlteration, ConfigResource, ResourceType};
+use ottla_cloud::CloudStore;
 use ottla_core::{
     limits::REMOTE_CHUNK_BYTES,
     log::remote::{Manifest, RemoteSegment, claim::Owner, ledger, names},
@@ -63,6 +64,14 @@ enum TieredCommand {
     },
 }
 
+/// Like [`Location::open`], but a bucket needs no feature.
+pub fn open_store(io: &RealIo, location: &Location) -> io::Result<Arc<dyn ObjectStore>> {
+    match location {
+        Location::Cloud(url) => Ok(Arc::new(CloudStore::new(url)?)),
+        _ => location.open(io),
+    }
+}
+
 pub(crate) fn run(args: TieredArgs) -> ExitCode {
     tool::run(|io| async move {
         match args.command {
@@ -84,8 +93,10 @@ pub(crate) fn run(args: TieredArgs) -> ExitCode {
                 to,
                 cluster_id,
             } => {
-                let open =
-                    |url| Ok::<_, Failure>(Location::parse(url).map_err(Failure::new)?.open(&io)?);
+                let open = |url| {
+                    let location = Location::parse(url).map_err(Failure::new)?;
+                    Ok::<_, Failure>(open_store(&io, &location)?)
+                };
                 let root = names::cluster_directory(&cluster_id);
                 let count = copy(&*open(&from)?, &*open(&to)?, &root).await?;
                 tool::print(&format!("copied {}", tool::counted(count, "partition")))

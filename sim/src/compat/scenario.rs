@@ -1,6 +1,6 @@
 //! Deprecated names of `scenario`.
 
-use crate::scenario::{FaultKind, Scenario, Span, Workload};
+use crate::scenario::{Scenario, Span, Workload};
 
 impl Scenario {
     #[deprecated(note = "use `generate`")]
@@ -29,26 +29,6 @@ impl Scenario {
     #[must_use]
     pub fn is_calm(&self) -> bool {
         self.is_fault_free()
-    }
-}
-
-impl FaultKind {
-    #[deprecated(note = "use `SURVIVABLE`")]
-    #[doc(hidden)]
-    pub const SURVIVED: [Self; 23] = Self::SURVIVABLE;
-
-    #[deprecated(note = "use `is_clock_fault`")]
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_of_clocks(self) -> bool {
-        self.is_clock_fault()
-    }
-
-    #[deprecated(note = "use `is_broker_only`")]
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_brokers(self) -> bool {
-        self.is_broker_only()
     }
 }
 

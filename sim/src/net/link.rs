@@ -3,6 +3,8 @@
 //! Faults can overlap. Each fault has its own [`LinkState`], and the states are merged, so a link
 //! that one fault partitions stays partitioned when another fault ends.
 
+pub use ottla_faults::DelayDistribution;
+
 use super::state::NetState;
 use crate::{event::NodeId, random::SimRandom};
 
@@ -39,19 +41,6 @@ pub struct Delay {
     pub mean_micros: u64,
     /// How the delays are distributed around the mean.
     pub spread: DelayDistribution,
-}
-
-/// A distribution of delays.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum DelayDistribution {
-    /// Always the mean.
-    #[default]
-    Constant,
-    /// Uniform between zero and twice the mean.
-    Uniform,
-    /// Usually below the mean, with a long tail.
-    Exponential,
 }
 
 /// How a link treats new connections.

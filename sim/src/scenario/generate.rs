@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::{
     AssignorKind, Chaos, Cluster, Expect, Fault, FaultKind, Parameters, Scenario, Span, Topic,
-    Workload, focus,
+    Workload, focus, parameters,
 };
 use crate::random::SimRandom;
 
@@ -330,7 +330,7 @@ impl Scenario {
                 fault,
                 node,
                 lasts: self.workload.duration,
-                with: Parameters::random(fault, random),
+                with: parameters::random(fault, random),
                 when: None,
             })
             .collect()

@@ -16,7 +16,6 @@ mod motif;
 mod parameters;
 mod serialize;
 mod single_fault;
-mod span;
 mod tiering;
 mod transactions;
 pub mod tree;
@@ -25,13 +24,13 @@ mod workload;
 
 use std::{collections::BTreeMap, time::Duration};
 
+pub use ottla_faults::{FaultKind, Span, target};
 use serde::{Deserialize, Serialize};
 
 pub use self::{
     cluster::{Cluster, Member},
-    fault::{Chaos, FAULTS_STREAM, Fault, FaultKind, target},
+    fault::{Chaos, FAULTS_STREAM, Fault},
     parameters::Parameters,
-    span::Span,
     trigger::{Buggify, PointName, ProtocolEvent, Trigger, WORLD_EVENTS},
     workload::{AssignorKind, Workload},
 };
@@ -268,7 +267,7 @@ impl Scenario {
             fault: fault.fault,
             wrong,
         };
-        fault.with.check(fault.fault).map_err(reject)?;
+        parameters::check(&fault.with, fault.fault).map_err(reject)?;
         if fault.when.is_none() && target::OF_TRIGGER.contains(&fault.node.as_str()) {
             return Err(reject(format!(
                 "{} depends on a trigger; expected a `when`",
@@ -299,7 +298,7 @@ impl Scenario {
         }
         let mut cluster = self.cluster.clone();
         cluster.config.extend(fault.with.config.clone());
-        crate::server::check_settings(&cluster.config).map_err(reject)
+        crate::settings::check_settings(&cluster.config).map_err(reject)
     }
 
     /// The topic's `retention.ms` and `retention.bytes`, if the scenario sets a limit on the topic

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::{
     Fault, FaultKind, Parameters, Scenario, Span,
     focus::{Actor, Focus},
-    target,
+    parameters, target,
 };
 use crate::random::SimRandom;
 
@@ -160,7 +160,7 @@ impl Scenario {
             fault: kind,
             node: servers.swap_remove(random.index(servers.len())),
             lasts: self.random_duration(random),
-            with: Parameters::random(kind, random),
+            with: parameters::random(kind, random),
             when: None,
         }
     }

@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{
-    Fault, FaultKind, Parameters, Scenario, Span, Topic, compaction::choose, focus, target,
+    Fault, FaultKind, Parameters, Scenario, Span, Topic, compaction::choose, focus, parameters,
+    target,
 };
 use crate::random::SimRandom;
 
@@ -83,7 +84,7 @@ impl Scenario {
                 fault: kind,
                 node: random.pick(&[one, target::SERVERS]).to_owned(),
                 lasts: Span(Duration::from_millis(random.within(200..=4_000))),
-                with: Parameters::random(kind, random),
+                with: parameters::random(kind, random),
                 when: None,
             });
         }

@@ -2,7 +2,8 @@
 
 use std::{fmt, str::FromStr};
 
-use ottla_core::probe::MACHINES;
+use ottla_core::machines::MACHINES;
+use ottla_faults::Line;
 use ottla_wire::messages::ApiKey;
 use serde::{Deserialize, Serialize};
 
@@ -120,51 +121,7 @@ impl Serialize for ProtocolEvent {
 }
 
 /// Delays a fault from its `at` until an event occurs on any node.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-#[non_exhaustive]
-pub struct Trigger {
-    /// The event to wait for.
-    pub event: ProtocolEvent,
-    /// How many occurrences to let pass.
-    #[serde(default)]
-    pub skip: u32,
-    /// The time between the event and the fault.
-    #[serde(default)]
-    pub delay: Span,
-    /// Whether the run may pass although the trigger never fired.
-    #[serde(default)]
-    pub optional: bool,
-    /// The trigger's line in its file.
-    #[serde(skip)]
-    pub(crate) line: Line,
-}
-
-impl Trigger {
-    /// A trigger that fires at the first occurrence of `event`.
-    #[must_use]
-    pub fn new(event: ProtocolEvent) -> Self {
-        Self {
-            event,
-            skip: 0,
-            delay: Span::default(),
-            optional: false,
-            line: Line(None),
-        }
-    }
-}
-
-/// A position in a file. It does not distinguish scenarios, so all lines are equal.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Line(pub(crate) Option<usize>);
-
-impl PartialEq for Line {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl Eq for Line {}
+pub type Trigger = ottla_faults::Trigger<ProtocolEvent>;
 
 /// The line of each fault's trigger in a valid scenario file.
 pub(super) fn lines(text: &str) -> Vec<Line> {

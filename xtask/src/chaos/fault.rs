@@ -5,8 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{host::Lan, node::Node};
-use crate::process::Failure;
+use ottla_faults::FaultKind as Kind;
+
+use super::node::Node;
+use crate::{host::Lan, process::Failure};
 
 /// Sleeps in real time, which fault durations and external processes require.
 pub(super) fn sleep(time: Duration) {
@@ -45,34 +47,17 @@ impl Rng {
     }
 }
 
-/// The type of a fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    Killed,
-    Stopped,
-    Paused,
-    PowerLoss,
-    /// The node's outbound packets are dropped.
-    DropOutbound,
-    /// The node's inbound packets are dropped.
-    DropInbound,
-    Partitioned,
-    Slow,
-    /// The node restarts with an empty disk.
-    DiskReplaced,
-}
-
 /// Faults that also work without separate hosts.
-const ON_LOOPBACK: [Kind; 3] = [Kind::Killed, Kind::Stopped, Kind::Paused];
+const ON_LOOPBACK: [Kind; 3] = [Kind::Kill, Kind::Stop, Kind::Pause];
 const ON_HOSTS: [Kind; 8] = [
-    Kind::Killed,
-    Kind::Stopped,
-    Kind::Paused,
+    Kind::Kill,
+    Kind::Stop,
+    Kind::Pause,
     Kind::PowerLoss,
-    Kind::DropOutbound,
-    Kind::DropInbound,
-    Kind::Partitioned,
-    Kind::Slow,
+    Kind::CutFrom,
+    Kind::CutTo,
+    Kind::Cut,
+    Kind::Bandwidth,
 ];
 
 /// Maximum duration of a fault. It exceeds `broker.session.timeout.ms`.
@@ -85,7 +70,7 @@ pub(super) struct Fault {
     /// The node's index.
     node: usize,
     duration: Duration,
-    /// The bandwidth limit in megabits per second, for `Kind::Slow`.
+    /// The bandwidth limit in megabits per second, for `Kind::Bandwidth`.
     rate: u64,
     /// Whether a network partition affects only the other nodes, and not the clients.
     among_nodes: bool,
@@ -94,23 +79,11 @@ pub(super) struct Fault {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let node = self.node + 1;
-        write!(f, "node {node} ")?;
-        match self.kind {
-            Kind::Killed => write!(f, "killed")?,
-            Kind::Stopped => write!(f, "stopped")?,
-            Kind::Paused => write!(f, "paused")?,
-            Kind::PowerLoss => write!(f, "without power")?,
-            Kind::DropOutbound => write!(f, "drops outbound packets")?,
-            Kind::DropInbound => write!(f, "drops inbound packets")?,
-            Kind::Partitioned => write!(f, "partitioned")?,
-            Kind::Slow => write!(f, "limited to {} Mbit/s", self.rate)?,
-            Kind::DiskReplaced => write!(f, "down with a wiped disk")?,
+        write!(f, "{} of node {node}", self.kind)?;
+        if self.kind == Kind::Bandwidth {
+            write!(f, " limited to {} Mbit/s", self.rate)?;
         }
-        let is_partition = matches!(
-            self.kind,
-            Kind::DropOutbound | Kind::DropInbound | Kind::Partitioned
-        );
-        if is_partition && self.among_nodes {
+        if self.kind.is_network_partition() && self.among_nodes {
             write!(f, " (between nodes only)")?;
         }
         write!(f, " for {:.1} s", self.duration.as_secs_f64())
@@ -134,7 +107,7 @@ impl Fault {
     /// them.
     pub(super) fn disk_loss(rng: &mut Rng, nodes: usize) -> Self {
         Self {
-            kind: Kind::DiskReplaced,
+            kind: Kind::Wipe,
             ..Self::generate(rng, nodes, false)
         }
     }
@@ -144,7 +117,7 @@ impl Fault {
         let host = lan.map(|lan| &lan.nodes[self.node]);
         let node = &mut nodes[self.node];
         match self.kind {
-            Kind::Killed | Kind::PowerLoss => {
+            Kind::Kill | Kind::PowerLoss => {
                 node.kill();
                 if let (Some(host), Kind::PowerLoss) = (host, self.kind) {
                     host.lose_power()?;
@@ -152,24 +125,24 @@ impl Fault {
                 sleep(self.duration);
                 node.start(host)
             }
-            Kind::DiskReplaced => {
+            Kind::Wipe => {
                 node.kill();
                 node.replace_disk(host)?;
                 sleep(self.duration);
                 node.start(host)
             }
-            Kind::Stopped => {
+            Kind::Stop => {
                 node.stop()?;
                 sleep(self.duration);
                 node.start(host)
             }
-            Kind::Paused => {
+            Kind::Pause => {
                 node.signal("STOP");
                 sleep(self.duration);
                 node.signal("CONT");
                 Ok(())
             }
-            Kind::DropOutbound | Kind::DropInbound | Kind::Partitioned | Kind::Slow => {
+            Kind::CutFrom | Kind::CutTo | Kind::Cut | Kind::Bandwidth => {
                 if let Some(lan) = lan {
                     self.set_network_fault(lan, true);
                     sleep(self.duration);
@@ -177,12 +150,13 @@ impl Fault {
                 }
                 Ok(())
             }
+            kind => unreachable!("{kind} is never generated"),
         }
     }
 
     fn set_network_fault(&self, lan: &Lan, enabled: bool) {
         let host = &lan.nodes[self.node];
-        if self.kind == Kind::Slow {
+        if self.kind == Kind::Bandwidth {
             host.limit_rate(enabled.then_some(self.rate));
             return;
         }
@@ -190,10 +164,10 @@ impl Fault {
         let others = others.map(|other| &lan.nodes[other]);
         let clients = (!self.among_nodes).then_some(&lan.clients);
         for other in others.chain(clients) {
-            if matches!(self.kind, Kind::DropOutbound | Kind::Partitioned) {
+            if matches!(self.kind, Kind::CutFrom | Kind::Cut) {
                 host.drop_packets_to(other, enabled);
             }
-            if matches!(self.kind, Kind::DropInbound | Kind::Partitioned) {
+            if matches!(self.kind, Kind::CutTo | Kind::Cut) {
                 other.drop_packets_to(host, enabled);
             }
         }

@@ -90,7 +90,6 @@ impl<'a> Build<'a> {
             .arg("--target-dir")
             .arg(&self.release.dir)
             .args(["--package", "ottla", "--package", "ottla-load"])
-            .arg("--features=ottla/cloud")
             .arg("--message-format=json-render-diagnostics");
         self.build(cargo, &[], &["ottla", "ottla-load"], dir)?;
         let simulator = sim::build_command(&self.release.root, &self.release.dir.join("sim"));

@@ -10,6 +10,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use ottla_client::load::StoreError;
+pub(crate) use ottla_client::security::grant::percent_encode;
 use ottla_io::real::RealIo;
 use reqwest::{
     Client, RequestBuilder, StatusCode, Url,
@@ -310,13 +311,6 @@ pub(crate) fn join(base: &Url, path: &str) -> Url {
     let mut url = base.clone();
     url.set_path(&format!("{}/{path}", base.path().trim_end_matches('/')));
     url
-}
-
-/// Encodes a path segment.
-pub(crate) fn percent_encode(segment: &str) -> String {
-    let parts = url::form_urlencoded::byte_serialize(segment.as_bytes());
-    // A form encodes a space as a plus sign, and a path does not.
-    parts.collect::<String>().replace('+', "%20")
 }
 
 /// The root cause of an error. The outer errors only repeat the request.

@@ -7,8 +7,7 @@
 
 use std::{
     fs::{self, File, OpenOptions},
-    io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _},
-    net::{TcpStream, ToSocketAddrs as _},
+    io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom},
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
     process::{Command, ExitCode, Stdio},
@@ -24,6 +23,7 @@ use ottla_core::{
     recorder::{self, FILE_NAME},
     security::jaas,
 };
+use ottla_io::{http, real};
 
 use super::{
     secrets::{HIDDEN, Secrets},
@@ -237,23 +237,14 @@ fn metrics(config: &BrokerConfig) -> Result<Vec<u8>, String> {
     let address = config.metrics_address.as_deref();
     let address = address.ok_or("ottla.metrics.listeners is not set")?;
     let address = address.trim_start_matches("http://").trim_end_matches('/');
-    scrape(address).map_err(|error| format!("ottla.metrics.listeners: {error}"))
-}
-
-/// A connection to the wildcard address reaches this machine.
-fn scrape(address: &str) -> io::Result<Vec<u8>> {
-    let mut stream = Err(io::ErrorKind::NotFound.into());
-    for address in address.to_socket_addrs()? {
-        stream = stream.or_else(|_| TcpStream::connect_timeout(&address, METRICS_TIMEOUT));
-    }
-    let mut stream = stream?;
-    stream.set_read_timeout(Some(METRICS_TIMEOUT))?;
-    // An HTTP/1.0 response is not chunked, and ends with the connection.
-    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
-    let mut response = String::new();
-    stream.take(TEXT_BYTES_MAX).read_to_string(&mut response)?;
-    match response.split_once("\r\n\r\n") {
-        Some((head, body)) if head.split(' ').nth(1) == Some("200") => Ok(body.into()),
-        _ => Err(io::Error::other("GET /metrics failed")),
+    // A connection to the wildcard address reaches this machine.
+    let scrape = |io| async move {
+        let bytes_max = TEXT_BYTES_MAX as usize;
+        http::call(&io, address, "GET /metrics", "", METRICS_TIMEOUT, bytes_max).await
+    };
+    match real::run(scrape).map_err(|error| error.to_string())? {
+        Ok((true, body)) => Ok(body),
+        Ok((false, _)) => Err("ottla.metrics.listeners: GET /metrics failed".into()),
+        Err(error) => Err(format!("ottla.metrics.listeners: {error}")),
     }
 }

@@ -1,9 +1,9 @@
 //! Bandwidth limit: TCP windows fill up and senders block.
 
+use ottla_faults::defaults::BYTES_PER_SECOND;
+
 use super::{Harness, conditions::Condition};
 use crate::{net::LinkState, scenario::Fault};
-
-const BYTES_PER_SECOND: u64 = 100_000;
 
 pub(super) fn condition(harness: &Harness, fault: &Fault) -> Condition {
     let state = LinkState {

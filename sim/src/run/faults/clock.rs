@@ -1,13 +1,14 @@
 //! Wall clock faults: a temporary skew, a temporary drift, or a permanent jump. The monotonic clock
 //! is not affected.
 
+use ottla_faults::defaults::AHEAD_MS;
+
 use super::{Harness, conditions::Condition};
 use crate::{
     scenario::{Fault, FaultKind},
     wall::{Drift, WallError},
 };
 
-const AHEAD_MS: i64 = 60_000;
 const PPM: i64 = 1_000;
 
 pub(super) fn condition(harness: &Harness, fault: &Fault) -> Condition {

@@ -1,9 +1,9 @@
 //! Slow disk: the latency of every operation is multiplied.
 
+use ottla_faults::defaults::SLOWDOWN;
+
 use super::{Harness, conditions::Condition};
 use crate::{disk::DiskFaults, scenario::Fault};
-
-const SLOWDOWN: u32 = 60;
 
 pub(super) fn condition(harness: &Harness, fault: &Fault) -> Condition {
     let faults = DiskFaults {

@@ -1,6 +1,6 @@
 //! Slow network: adds constant or random latency to all traffic to and from a node.
 
-use std::time::Duration;
+use ottla_faults::defaults::LATENCY;
 
 use super::{Harness, conditions::Condition};
 use crate::{
@@ -8,10 +8,8 @@ use crate::{
     scenario::Fault,
 };
 
-const LATENCY: Duration = Duration::from_millis(400);
-
 pub(super) fn condition(harness: &Harness, fault: &Fault) -> Condition {
-    let latency = fault.with.latency.map_or(LATENCY, |latency| latency.0);
+    let latency = fault.with.latency.unwrap_or(LATENCY).0;
     let delay = Delay {
         mean_micros: u64::try_from(latency.as_micros()).unwrap_or(u64::MAX),
         spread: fault.with.spread.unwrap_or_default(),

@@ -3,6 +3,12 @@
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
+use ottla_faults::{
+    DelayDistribution, FaultKind as K,
+    defaults::{BYTES_PER_SECOND, LATENCY},
+    target,
+};
+
 use super::{
     machine::Capability,
     network::{Connects, Latency, LinkState},
@@ -77,10 +83,6 @@ const RESERVED_SETTINGS: [&str; 11] = [
     "process.roles",
 ];
 
-/// The simulator's defaults for `with.bytes_per_second` and `with.latency`.
-const BYTES_PER_SECOND: u64 = 100_000;
-const LATENCY: Duration = Duration::from_millis(400);
-
 /// A fault that real processes can have. Nodes are indices into [`Scenario::node_names`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Fault {
@@ -154,7 +156,7 @@ impl Plan {
     ) -> Result<Self, Vec<String>> {
         let mut unsupported = unsupported_keys(&scenario);
         for kind in &scenario.fault_kinds {
-            let Some(needs) = needs(kind) else {
+            let Some(needs) = needs(*kind) else {
                 unsupported.push(format!("fault {kind}"));
                 continue;
             };
@@ -180,15 +182,15 @@ impl Plan {
 }
 
 /// What the machine needs for a kind of fault, or `None` if real processes cannot have it.
-fn needs(kind: &str) -> Option<&'static [Capability]> {
+fn needs(kind: K) -> Option<&'static [Capability]> {
     use Capability as C;
     Some(match kind {
-        "kill" | "stop" | "pause" | "wipe" | "reconfigure" => &[],
-        "power-loss" | "partition" | "partition-inbound" | "partition-outbound" => &[C::Hosts],
-        "reset" | "half-open" => &[C::Hosts, C::SocketDestroy],
-        "refuse-connects" | "drop-connects" => &[C::Hosts, C::Firewall],
-        "bandwidth" => &[C::Hosts, C::Shaping],
-        "slow-network" => &[C::Hosts, C::Shaping, C::Delay],
+        K::Kill | K::Stop | K::Pause | K::Wipe | K::Reconfigure => &[],
+        K::PowerLoss | K::Cut | K::CutTo | K::CutFrom => &[C::Hosts],
+        K::Reset | K::HalfOpen => &[C::Hosts, C::SocketDestroy],
+        K::RefuseConnects | K::DropConnects => &[C::Hosts, C::Firewall],
+        K::Bandwidth => &[C::Hosts, C::Shaping],
+        K::SlowNetwork => &[C::Hosts, C::Shaping, C::Delay],
         _ => return None,
     })
 }
@@ -230,13 +232,13 @@ fn warnings(scenario: &Scenario) -> Vec<String> {
         ));
     }
     for fault in &scenario.schedule {
-        if needs(&fault.fault).is_none() {
+        if needs(fault.fault).is_none() {
             let name = &fault.fault;
             warnings.insert(format!(
                 "real runs omit the {name} faults that [chaos] adds"
             ));
         }
-        if fault.with.distribution.as_deref() == Some("exponential") {
+        if fault.with.spread == Some(DelayDistribution::Exponential) {
             warnings.insert("slow-network: real delays are uniform, not exponential".to_owned());
         }
     }
@@ -246,15 +248,15 @@ fn warnings(scenario: &Scenario) -> Vec<String> {
 /// One fault for each node that `fault` names.
 fn translate(scenario: &Scenario, fault: &ScheduledFault) -> Vec<Fault> {
     let targets = match &*fault.node {
-        "@controller" => vec![Target::Controller],
+        target::CONTROLLER => vec![Target::Controller],
         name => nodes(scenario, name).map(Target::Node).collect(),
     };
     let for_target = |target| {
         let is_server = !matches!(target, Target::Node(node) if node >= scenario.servers.len());
         Some(Fault {
-            name: fault.fault.clone(),
+            name: fault.fault.to_string(),
             at: fault.at.0,
-            duration: fault.duration.0,
+            duration: fault.lasts.0,
             target,
             effect: effect(scenario, fault, is_server)?,
         })
@@ -266,7 +268,7 @@ fn translate(scenario: &Scenario, fault: &ScheduledFault) -> Vec<Fault> {
 fn nodes<'a>(scenario: &'a Scenario, name: &'a str) -> impl Iterator<Item = usize> + 'a {
     let names = scenario.node_names().into_iter().enumerate();
     names.filter_map(move |(node, own)| {
-        (own == name || (name == "@servers" && node < scenario.servers.len())).then_some(node)
+        (own == name || (name == target::SERVERS && node < scenario.servers.len())).then_some(node)
     })
 }
 
@@ -276,35 +278,34 @@ fn effect(scenario: &Scenario, fault: &ScheduledFault, is_server: bool) -> Optio
     let peers = peers.collect();
     let mut state = LinkState::default();
     let (mut inbound, mut outbound) = (true, true);
-    match &*fault.fault {
-        "kill" => return Some(Effect::Restart(Ending::Kill)),
-        "power-loss" => return Some(Effect::Restart(Ending::PowerLoss)),
-        "stop" | "reconfigure" => return Some(Effect::Restart(Ending::Stop(with.config.clone()))),
-        "wipe" => {
+    match fault.fault {
+        K::Kill => return Some(Effect::Restart(Ending::Kill)),
+        K::PowerLoss => return Some(Effect::Restart(Ending::PowerLoss)),
+        K::Stop | K::Reconfigure => {
+            return Some(Effect::Restart(Ending::Stop(with.config.clone())));
+        }
+        K::Wipe => {
             let unregisters = with.unregisters;
             return Some(Effect::Restart(Ending::Wipe { unregisters }));
         }
-        "pause" => return Some(Effect::Pause),
-        "reset" => return Some(Effect::Reset),
-        "half-open" => return Some(Effect::HalfOpen),
-        "partition" => state.is_cut = true,
-        "partition-inbound" => (state.is_cut, outbound) = (true, false),
-        "partition-outbound" => (state.is_cut, inbound) = (true, false),
-        kind @ ("refuse-connects" | "drop-connects") => {
+        K::Pause => return Some(Effect::Pause),
+        K::Reset => return Some(Effect::Reset),
+        K::HalfOpen => return Some(Effect::HalfOpen),
+        K::Cut => state.is_cut = true,
+        K::CutTo => (state.is_cut, outbound) = (true, false),
+        K::CutFrom => (state.is_cut, inbound) = (true, false),
+        kind @ (K::RefuseConnects | K::DropConnects) => {
             state.connects = match kind {
-                "refuse-connects" => Connects::Refused,
+                K::RefuseConnects => Connects::Refused,
                 _ => Connects::Dropped,
             };
             // A client accepts no connections, so the fault affects those that it opens.
             (inbound, outbound) = (is_server, !is_server);
         }
-        "bandwidth" => state.bytes_per_second = with.bytes_per_second.or(Some(BYTES_PER_SECOND)),
-        "slow-network" => {
-            let mean = with.latency.map_or(LATENCY, |latency| latency.0);
-            let varies = with
-                .distribution
-                .as_deref()
-                .is_some_and(|it| it != "constant");
+        K::Bandwidth => state.bytes_per_second = with.bytes_per_second.or(Some(BYTES_PER_SECOND)),
+        K::SlowNetwork => {
+            let mean = with.latency.unwrap_or(LATENCY).0;
+            let varies = with.spread.unwrap_or_default() != DelayDistribution::Constant;
             let jitter = if varies { mean } else { Duration::ZERO };
             state.latency = Latency { mean, jitter };
         }
@@ -371,7 +372,7 @@ mod tests {
     #[test]
     fn kind_of_chaos_is_rejected_even_if_the_seed_does_not_generate_it() {
         let mut scenario = Scenario::example(1, json!([]));
-        scenario.fault_kinds.push("slow-network".to_owned());
+        scenario.fault_kinds.push(K::SlowNetwork);
         let rejected = Plan::new(scenario, |it| it != Capability::Delay).unwrap_err();
         assert!(rejected.concat().contains("netem"), "{rejected:?}");
     }
@@ -380,7 +381,7 @@ mod tests {
     fn ignored_parts_are_named_in_warnings() {
         let faults = json!([fault("slow-disk", "broker1"), fault("kill", "broker1")]);
         let mut scenario = with_keys(Scenario::example(1, faults), &["expect.outage_max"]);
-        scenario.fault_kinds.retain(|kind| kind == "kill");
+        scenario.fault_kinds.retain(|kind| *kind == K::Kill);
         let plan = Plan::new(scenario, |_| true).unwrap();
         assert_eq!(plan.faults.len(), 1);
         assert!(plan.warnings[0].starts_with("expect.outage_max"));

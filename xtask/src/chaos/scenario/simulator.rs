@@ -4,15 +4,18 @@ use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    time::Duration,
 };
 
-use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned, de::Error as _};
+use ottla_faults::{FaultKind, Span};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::rejected;
-use crate::{chaos::host::Host, process::Failure};
+use crate::{host::Host, process::Failure};
 
 pub(super) type Config = BTreeMap<String, String>;
+
+/// Real runs observe no events, and so do not parse them.
+pub(super) type ScheduledFault = ottla_faults::Fault<String>;
 
 /// A scenario as `ottla-sim resolve` prints it.
 #[derive(Clone, Debug, Deserialize)]
@@ -28,7 +31,7 @@ pub(super) struct Scenario {
     pub(super) workload: Workload,
     pub(super) expect: Expect,
     /// The kinds of fault that the file names.
-    pub(super) fault_kinds: Vec<String>,
+    pub(super) fault_kinds: Vec<FaultKind>,
     pub(super) schedule: Vec<ScheduledFault>,
 }
 
@@ -79,42 +82,6 @@ pub(super) struct Workload {
 pub(super) struct Expect {
     pub(super) within: Span,
     pub(super) acknowledged_min: u64,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-pub(super) struct ScheduledFault {
-    pub(super) at: Span,
-    pub(super) fault: String,
-    pub(super) node: String,
-    pub(super) duration: Span,
-    #[serde(default)]
-    pub(super) with: Parameters,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Parameters {
-    pub(super) peers: Vec<String>,
-    pub(super) unregisters: bool,
-    pub(super) config: Config,
-    pub(super) bytes_per_second: Option<u64>,
-    pub(super) latency: Option<Span>,
-    pub(super) distribution: Option<String>,
-}
-
-/// A duration, which the simulator prints as `250ms` or `200us`.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Span(pub(super) Duration);
-
-impl<'de> Deserialize<'de> for Span {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        let number = |unit| text.strip_suffix(unit)?.parse().ok();
-        let millis = number("ms").map(Duration::from_millis);
-        let duration = millis.or_else(|| number("us").map(Duration::from_micros));
-        let invalid = || D::Error::custom(format!("invalid duration {text:?}"));
-        duration.map(Self).ok_or_else(invalid)
-    }
 }
 
 impl Scenario {

@@ -1,4 +1,4 @@
-//! Creates the `object_store` client for a URL, and explains its errors.
+//! Creates the `object_store` client for a URL.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,25 +11,14 @@ use object_store::{
 };
 use url::Url;
 
+use crate::error::reason;
+
 /// The multipart upload part size. Stores allow 10,000 parts per object, and S3 requires at least 5
 /// MiB for all but the last.
 pub const PART_BYTES: usize = 8 << 20;
 /// The HTTP request timeout, in the crate's syntax. S3 takes minutes to copy 5 GB, and the crate's
 /// default is 30 seconds. The callers apply shorter timeouts to everything except copies.
 const REQUEST_TIMEOUT: &str = "10m";
-/// The maximum length of a store's error message. Some stores return whole pages.
-const WHY_CHARS: usize = 300;
-
-/// The prefix of instance metadata addresses. The crate falls back to them if it finds no
-/// credentials.
-const INSTANCE_METADATA_PREFIX: &str = "169.254.";
-/// The message for that case.
-const NO_CREDENTIALS: &str = "no credentials were found: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, \
-    AZURE_STORAGE_ACCOUNT_KEY or GOOGLE_SERVICE_ACCOUNT";
-
-/// The prefix of the crate's message for an error response.
-const STATUS: &str = "Server returned non-2xx status code: ";
-
 /// Installs the TLS crypto provider that HTTPS clients need.
 #[expect(
     deprecated,
@@ -99,73 +88,4 @@ fn open(
         }
         _ => return Ok(None),
     }))
-}
-
-/// The root cause of an error, in one line. The outer errors only repeat the request.
-#[must_use]
-pub fn reason(error: &Error) -> String {
-    if error.to_string().contains(INSTANCE_METADATA_PREFIX) {
-        return NO_CREDENTIALS.to_owned();
-    }
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    let text = cause.to_string();
-    let line = parse_error_body(&text).unwrap_or_else(|| {
-        let text = text.strip_prefix(STATUS).unwrap_or(&text);
-        text.trim_end_matches([':', ' ']).replace(['\n', '\r'], " ")
-    });
-    line.chars().take(WHY_CHARS).collect()
-}
-
-/// Whether the store asks for fewer requests.
-pub(super) fn is_throttled(error: &Error) -> bool {
-    let text = error.to_string();
-    let status = text.split_once(STATUS).map_or("", |it| it.1);
-    status.starts_with("429")
-        || ["SlowDown", "ServerBusy"]
-            .iter()
-            .any(|it| status.contains(it))
-}
-
-/// Extracts the message and code from an error body: XML, or possibly JSON from Google.
-fn parse_error_body(text: &str) -> Option<String> {
-    let between = |open, close| Some(text.split_once(open)?.1.split_once(close)?.0);
-    let code = between("<Code>", "</Code>");
-    let message = between("<Message>", "</Message>").or(between("\"message\": \"", "\""));
-    let message = message.and_then(|message| message.lines().next());
-    let message = message.map(|message| message.trim_end_matches('.'));
-    match (message, code) {
-        (Some(message), Some(code)) => Some(format!("{message} ({code})")),
-        (one, other) => one.or(other).map(str::to_owned),
-    }
-}
-
-/// Maps `NotFound` to `None`.
-///
-/// # Errors
-/// Any other error.
-pub fn found<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
-    match result {
-        Ok(it) => Ok(Some(it)),
-        Err(Error::NotFound { .. }) => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn missing_credentials_error_names_the_variables() {
-        let message =
-            "Error performing PUT http://169.254.169.254/latest/api/token in 20s: timed out";
-        let error = Error::Generic {
-            store: "S3",
-            source: message.into(),
-        };
-        assert!(reason(&error).contains("set AWS_ACCESS_KEY_ID"));
-    }
 }

@@ -1,6 +1,7 @@
 //! Durations in scenario files.
 
-use std::time::Duration;
+use alloc::{format, string::String};
+use core::{fmt, str::FromStr, time::Duration};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
@@ -9,6 +10,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 pub struct Span(pub Duration);
 
 impl Span {
+    #[doc(hidden)]
+    pub const fn millis(millis: u64) -> Self {
+        Self(Duration::from_millis(millis))
+    }
+
     /// Parses a whole number of microseconds, milliseconds or seconds.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
@@ -28,14 +34,35 @@ impl Span {
     }
 }
 
+impl FromStr for Span {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        #[cfg(not(feature = "jiff"))]
+        let span = Self::parse(text);
+        #[cfg(feature = "jiff")]
+        let span = text.parse::<jiff::Span>().ok().and_then(|span| {
+            let signed = span.to_duration(jiff::SpanRelativeTo::days_are_24_hours());
+            signed.ok()?.try_into().ok().map(Self)
+        });
+        span.ok_or_else(|| format!(r#"expected a duration such as "250ms" or "5s", got {text:?}"#))
+    }
+}
+
+impl fmt::Display for Span {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0.subsec_micros() {
+            0 => write!(f, "{}s", self.0.as_secs()),
+            micros if micros % 1000 == 0 => write!(f, "{}ms", self.0.as_millis()),
+            _ => write!(f, "{}us", self.0.as_micros()),
+        }
+    }
+}
+
 impl<'de> Deserialize<'de> for Span {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        Self::parse(&text).ok_or_else(|| {
-            D::Error::custom(format!(
-                "expected a duration such as \"250ms\" or \"5s\", got \"{text}\""
-            ))
-        })
+        text.parse().map_err(D::Error::custom)
     }
 }
 
