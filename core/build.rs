@@ -17,9 +17,9 @@ const WHOLE: [&str; 9] = [
     "wire/build/emit_serde.rs",
     "wire/src/recorded.rs",
     "src/group/redact.rs",
+    "src/metadata/redact.rs",
     "src/recorder/entry.rs",
     "src/recorder/machines.rs",
-    "src/redact.rs",
 ];
 
 fn main() -> io::Result<()> {

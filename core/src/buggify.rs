@@ -4,40 +4,7 @@
 //! A scenario enables points by name. In a production build no point is ever forced, and the
 //! compiler removes the unusual path.
 
-use core::time::Duration;
-
-use crate::probe;
-
-/// A place in a driver with a usual and an unusual path, both correct.
-#[derive(Debug)]
-pub struct Point {
-    /// The name in a scenario's `[buggify]` table.
-    pub name: &'static str,
-    /// The unusual choice, in one sentence.
-    pub description: &'static str,
-}
-
-impl Point {
-    /// Whether to take the unusual path now.
-    #[inline(always)]
-    #[must_use]
-    pub fn is_forced(&'static self) -> bool {
-        self.delay().is_some()
-    }
-
-    /// How long to pause here, if at all.
-    #[inline(always)]
-    #[must_use]
-    pub fn delay(&'static self) -> Option<Duration> {
-        probe::listener()?.force(self)
-    }
-
-    /// `usual`, or `tiny` if the point is forced.
-    #[inline(always)]
-    pub fn choose<T>(&'static self, usual: T, tiny: T) -> T {
-        if self.is_forced() { tiny } else { usual }
-    }
-}
+pub use crate::probe::Point;
 
 macro_rules! points {
     ($($point:ident = $name:literal: $description:literal,)*) => {

@@ -566,9 +566,14 @@ pub const FETCH_SESSIONS_PARTITIONS_MAX: usize = 400_000;
 
 const _: () = assert!(FETCH_SESSION_PARTITIONS_MAX <= FETCH_SESSIONS_PARTITIONS_MAX);
 
+/// The most that the records of one batch may decompress to, unless `max.message.bytes` is larger.
+/// Kafka has no such limit, but most consumers decompress a batch into memory, and a megabyte of
+/// zstd can hold 30 GB. Producers' buffers are smaller than this (32 MiB in Java by default).
+pub const BATCH_DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
+
 /// The bytes that a timestamp lookup may decompress in one segment: enough for any validated batch.
 /// Beyond that the lookup uses only a batch's header.
-pub const LOOKUP_BATCH_BYTES_MAX: usize = crate::batch::BATCH_DECOMPRESSED_BYTES_MAX;
+pub const LOOKUP_BATCH_BYTES_MAX: usize = BATCH_DECOMPRESSED_BYTES_MAX;
 
 /// Invalid records of a rejected batch that the response reports individually. The producer fails
 /// the other records with them. A small batch may hold millions.

@@ -6,6 +6,9 @@
 
 use core::time::Duration;
 
+#[doc(hidden)]
+pub use crate::compat::probe::MACHINES;
+
 /// Whether this is a simulator build.
 pub const ENABLED: bool = cfg!(madsim);
 
@@ -23,22 +26,43 @@ pub struct Machine {
     pub inputs: &'static [&'static str],
 }
 
-/// Every machine that reports its transitions.
-pub static MACHINES: &[&Machine] = &[
-    &crate::broker_lifecycle::probe::MACHINE,
-    &crate::controller::probe::MACHINE,
-    &crate::group::probe::MACHINE,
-    &crate::partition::probe::MACHINE,
-    &crate::quorum::probe::MACHINE,
-    &crate::transaction::probe::MACHINE,
-];
+/// A place in a driver with a usual and an unusual path, both correct.
+#[derive(Debug)]
+pub struct Point {
+    /// The name in a scenario's `[buggify]` table.
+    pub name: &'static str,
+    /// The unusual choice, in one sentence.
+    pub description: &'static str,
+}
+
+impl Point {
+    /// Whether to take the unusual path now.
+    #[inline(always)]
+    #[must_use]
+    pub fn is_forced(&'static self) -> bool {
+        self.delay().is_some()
+    }
+
+    /// How long to pause here, if at all.
+    #[inline(always)]
+    #[must_use]
+    pub fn delay(&'static self) -> Option<Duration> {
+        listener()?.force(self)
+    }
+
+    /// `usual`, or `tiny` if the point is forced.
+    #[inline(always)]
+    pub fn choose<T>(&'static self, usual: T, tiny: T) -> T {
+        if self.is_forced() { tiny } else { usual }
+    }
+}
 
 /// The simulator's side. Its methods must not step a machine.
 pub trait Listener: Sync {
     /// A machine has handled `input`.
     fn on_transition(&self, machine: &'static Machine, from: State, input: &'static str, to: State);
     /// Whether to take the unusual path at `point` now. The delay is for points that pause.
-    fn force(&self, point: &'static crate::buggify::Point) -> Option<Duration>;
+    fn force(&self, point: &'static Point) -> Option<Duration>;
 }
 
 #[cfg(madsim)]
@@ -56,7 +80,7 @@ pub fn install(listener: &'static dyn Listener) {
 }
 
 #[inline(always)]
-pub(crate) fn listener() -> Option<&'static dyn Listener> {
+fn listener() -> Option<&'static dyn Listener> {
     #[cfg(madsim)]
     return installed::LISTENER.get().copied();
     #[cfg(not(madsim))]
@@ -89,20 +113,3 @@ macro_rules! input_kinds {
     };
 }
 pub(crate) use input_kinds;
-
-#[cfg(test)]
-mod tests {
-    use alloc::{collections::BTreeSet, vec::Vec};
-
-    use super::*;
-
-    #[test]
-    fn facet_values_and_inputs_are_unique_within_a_machine() {
-        for machine in MACHINES {
-            let values = machine.facets.iter().flat_map(|facet| facet.iter());
-            let names: Vec<_> = values.chain(machine.inputs).collect();
-            let unique: BTreeSet<_> = names.iter().collect();
-            assert_eq!(unique.len(), names.len(), "{}", machine.name);
-        }
-    }
-}

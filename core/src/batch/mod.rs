@@ -21,15 +21,16 @@ pub use ottla_wire::records::BatchHeader;
 pub(crate) use ottla_wire::records::crc32c;
 use ottla_wire::{
     ErrorCode,
-    records::{Compression, MAGIC, RecordError, RecordIter, TimestampType, timestamps},
+    records::{self, Compression, MAGIC, RecordError, RecordIter, timestamps},
 };
 pub use reader::RecordFault;
 pub use timestamps::read_timestamps;
 pub use validator::{
-    BATCH_DECOMPRESSED_BYTES_MAX, RecordViolation, Rules, Validated, ValidationError, Violation,
-    WorkBudget, validate,
+    RecordViolation, Rules, TimestampType, Validated, ValidationError, Violation, WorkBudget,
+    validate,
 };
 
+pub use crate::limits::BATCH_DECOMPRESSED_BYTES_MAX;
 use crate::{
     limits::{BATCH_BYTES_MAX, BATCH_HEADER_BYTES, BATCH_OVERHEAD_BYTES},
     time::Timestamp,
@@ -178,7 +179,7 @@ impl Batches {
     /// When the header or an uncompressed record is invalid.
     pub fn from_client(bytes: Bytes, max_message_bytes: usize) -> Result<Self, BatchError> {
         let (header, compression) = check_produced_header(&bytes, max_message_bytes)?;
-        if header.attributes.timestamp_type() == TimestampType::LogAppendTime {
+        if header.attributes.timestamp_type() == records::TimestampType::LogAppendTime {
             return Err(BatchError::AppendTime);
         }
         let payload = &bytes[BATCH_HEADER_BYTES..];

@@ -21,25 +21,27 @@ use core::ops::RangeInclusive;
 use bytes::Bytes;
 use ottla_wire::{
     ErrorCode,
-    records::{CodecError, Codecs, Compression, HEADER_LEN, TimestampType},
+    records::{self, CodecError, Codecs, Compression, HEADER_LEN},
 };
 
 use super::{
     BatchError, BatchHeader, Batches, Origin, RecordFault, check_produced_header,
     reader::RecordStream, rewrite, scan::Scan,
 };
-use crate::{
-    log::{self, LogConfig},
-    time::Timestamp,
-};
-
-/// The most that the records of one batch may decompress to, unless `max.message.bytes` is larger.
-/// Kafka has no such limit, but most consumers decompress a batch into memory, and a megabyte of
-/// zstd can hold 30 GB. Producers' buffers are smaller than this (32 MiB in Java by default).
-pub const BATCH_DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
+use crate::time::Timestamp;
 
 /// The first version of Produce that may carry zstd (KIP-110).
 const PRODUCE_VERSION_ZSTD: i16 = 7;
+
+/// `message.timestamp.type`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub enum TimestampType {
+    /// The timestamp set by the producer.
+    #[default]
+    CreateTime,
+    /// The time at which the leader appended it.
+    LogAppendTime,
+}
 
 /// What a topic and a request allow in a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,35 +49,18 @@ const PRODUCE_VERSION_ZSTD: i16 = 7;
 pub struct Rules {
     /// `max.message.bytes`. It applies before and after a rewrite.
     pub max_message_bytes: usize,
-    /// See [`BATCH_DECOMPRESSED_BYTES_MAX`].
+    /// See [`super::BATCH_DECOMPRESSED_BYTES_MAX`].
     pub decompressed_bytes_max: usize,
     /// Whether the topic is compacted.
     pub requires_keys: bool,
     /// `message.timestamp.type`.
-    pub timestamp_type: log::TimestampType,
+    pub timestamp_type: TimestampType,
     /// From `message.timestamp.before.max.ms` and `message.timestamp.after.max.ms`.
     pub allowed_timestamps: RangeInclusive<i64>,
     /// The topic's `compression.type` and its level; `None` keeps the producer's codec.
     pub compression: Option<(Compression, Option<i32>)>,
     /// The version of the Produce request.
     pub produce_version: i16,
-}
-
-impl Rules {
-    /// The rules of a topic that keeps the producer's codec, for the latest version of Produce.
-    #[must_use]
-    pub fn new(config: &LogConfig, now: Timestamp) -> Self {
-        let max_message_bytes = config.max_message_bytes as usize;
-        Self {
-            max_message_bytes,
-            decompressed_bytes_max: BATCH_DECOMPRESSED_BYTES_MAX.max(max_message_bytes),
-            requires_keys: config.compact,
-            timestamp_type: config.timestamp_type,
-            allowed_timestamps: config.allowed_timestamps(now),
-            compression: None,
-            produce_version: i16::MAX,
-        }
-    }
 }
 
 /// How much work the caller allows, so that it can move large batches to another thread.
@@ -186,7 +171,7 @@ pub enum ValidationError {
     /// At least one record lacks a key.
     #[error("One or more records have been rejected")]
     Violations(Vec<RecordViolation>),
-    /// See [`BATCH_DECOMPRESSED_BYTES_MAX`].
+    /// See [`super::BATCH_DECOMPRESSED_BYTES_MAX`].
     #[error("the batch exceeds the limit of {max} decompressed bytes")]
     DecompressedTooLarge {
         /// The limit.
@@ -280,7 +265,7 @@ pub fn validate(
     let times = scan.timestamps();
     let attributes = header.attributes.with_compression(target);
     let corrected = BatchHeader {
-        attributes: attributes.with_timestamp_type(TimestampType::CreateTime),
+        attributes: attributes.with_timestamp_type(records::TimestampType::CreateTime),
         max_timestamp: times.1.0,
         ..header
     };
@@ -313,9 +298,11 @@ fn check_attributes(
         return Err(ValidationError::ZstdNotSupported);
     }
     // Kafka clears a producer's `LogAppendTime` flag, except in these two cases.
-    let is_flag_rejected = rules.timestamp_type == log::TimestampType::LogAppendTime
+    let is_flag_rejected = rules.timestamp_type == TimestampType::LogAppendTime
         || header.max_timestamp == Timestamp::NONE.0;
-    if header.attributes.timestamp_type() == TimestampType::LogAppendTime && is_flag_rejected {
+    if header.attributes.timestamp_type() == records::TimestampType::LogAppendTime
+        && is_flag_rejected
+    {
         return Err(BatchError::AppendTime.into());
     }
     Ok(())

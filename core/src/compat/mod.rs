@@ -8,6 +8,8 @@ pub(crate) mod log;
 pub(crate) mod log_moving;
 mod metadata;
 mod partition;
+pub(crate) mod probe;
 pub(crate) mod produce_forwarding;
 pub(crate) mod quorum;
+pub mod remote_topics;
 mod replication;

@@ -24,6 +24,7 @@ mod layers;
 pub mod listeners;
 pub mod placeholders;
 pub mod properties;
+pub(crate) mod resource_keys;
 pub mod rules;
 pub(crate) mod spelling;
 mod topic_keys;

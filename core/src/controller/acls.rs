@@ -14,82 +14,85 @@ use ottla_wire::{
     metadata::RemoveAccessControlEntryRecord,
 };
 
-use super::{ApiError, Controller, Decision, RequestError, Response, Seed, request::fields};
+use super::{ApiError, Decision, RequestError, Response, Seed, request::fields};
 use crate::{
     limits::{ACL_COMPARISONS_MAX, RECORDS_PER_METADATA_REQUEST_MAX},
+    metadata::MetadataImage,
     security::acl::{
         Acl, AclFilter, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType,
     },
 };
 
-impl Controller {
-    /// An ACL that exists already counts as created.
-    pub(super) fn create_acls(&self, request: &CreateAclsRequest, mut seed: Seed) -> Decision {
-        let (acls, mut added, mut records) = (self.image.acls(), BTreeSet::new(), Vec::new());
-        let results = request.creations.iter().map(|creation| {
-            let acl = validate(creation);
-            if let Ok(acl) = &acl
-                && !acls.contains(acl)
-                && added.insert(acl.clone())
-            {
-                let mut id = seed.uuid();
-                while acls.has_id(id) {
-                    id = seed.uuid();
-                }
-                records.push(acl.to_record(id).into());
+/// An ACL that exists already counts as created.
+pub(super) fn create_acls(
+    image: &MetadataImage,
+    request: &CreateAclsRequest,
+    mut seed: Seed,
+) -> Decision {
+    let (acls, mut added, mut records) = (image.acls(), BTreeSet::new(), Vec::new());
+    let results = request.creations.iter().map(|creation| {
+        let acl = validate(creation);
+        if let Ok(acl) = &acl
+            && !acls.contains(acl)
+            && added.insert(acl.clone())
+        {
+            let mut id = seed.uuid();
+            while acls.has_id(id) {
+                id = seed.uuid();
             }
-            let (error_code, error_message) = fields(acl);
-            AclCreationResult {
-                error_code,
-                error_message,
-                ..Default::default()
-            }
-        });
-        let response = Response::CreateAcls(CreateAclsResponse {
-            results: results.collect(),
+            records.push(acl.to_record(id).into());
+        }
+        let (error_code, error_message) = fields(acl);
+        AclCreationResult {
+            error_code,
+            error_message,
             ..Default::default()
-        });
-        Decision { records, response }
-    }
+        }
+    });
+    let response = Response::CreateAcls(CreateAclsResponse {
+        results: results.collect(),
+        ..Default::default()
+    });
+    Decision { records, response }
+}
 
-    /// Each filter reports all ACLs that it matches, also those that an earlier filter matched.
-    pub(super) fn delete_acls(
-        &self,
-        request: &DeleteAclsRequest,
-    ) -> Result<Decision, RequestError> {
-        let acls = self.image.acls();
-        if acls.iter().count().saturating_mul(request.filters.len()) > ACL_COMPARISONS_MAX {
+/// Each filter reports all ACLs that it matches, also those that an earlier filter matched.
+pub(super) fn delete_acls(
+    image: &MetadataImage,
+    request: &DeleteAclsRequest,
+) -> Result<Decision, RequestError> {
+    let acls = image.acls();
+    if acls.iter().count().saturating_mul(request.filters.len()) > ACL_COMPARISONS_MAX {
+        return Err(RequestError::too_large());
+    }
+    let (mut removed, mut reported) = (BTreeSet::new(), 0);
+    let mut response = DeleteAclsResponse::default();
+    for filter in request.filters.iter().map(filter_of) {
+        let mut result = DeleteAclsFilterResult::default();
+        let known = filter.is_known().then_some(());
+        let known = known.ok_or_else(|| invalid("The filter has an unknown code."));
+        let matching = acls
+            .iter()
+            .filter(|it| known.is_ok() && filter.matches(it.1));
+        for (id, acl) in matching {
+            removed.insert(id);
+            result.matching_acls.push(matching_acl(acl));
+        }
+        reported += result.matching_acls.len();
+        if reported > 2 * RECORDS_PER_METADATA_REQUEST_MAX {
             return Err(RequestError::too_large());
         }
-        let (mut removed, mut reported) = (BTreeSet::new(), 0);
-        let mut response = DeleteAclsResponse::default();
-        for filter in request.filters.iter().map(filter_of) {
-            let mut result = DeleteAclsFilterResult::default();
-            let known = filter.is_known().then_some(());
-            let known = known.ok_or_else(|| invalid("The filter has an unknown code."));
-            let matching = acls
-                .iter()
-                .filter(|it| known.is_ok() && filter.matches(it.1));
-            for (id, acl) in matching {
-                removed.insert(id);
-                result.matching_acls.push(matching_acl(acl));
-            }
-            reported += result.matching_acls.len();
-            if reported > 2 * RECORDS_PER_METADATA_REQUEST_MAX {
-                return Err(RequestError::too_large());
-            }
-            (result.error_code, result.error_message) = fields(known);
-            response.filter_results.push(result);
-        }
-        let removal = |id| RemoveAccessControlEntryRecord {
-            id,
-            ..Default::default()
-        };
-        Ok(Decision {
-            records: removed.into_iter().map(|id| removal(id).into()).collect(),
-            response: Response::DeleteAcls(response),
-        })
+        (result.error_code, result.error_message) = fields(known);
+        response.filter_results.push(result);
     }
+    let removal = |id| RemoveAccessControlEntryRecord {
+        id,
+        ..Default::default()
+    };
+    Ok(Decision {
+        records: removed.into_iter().map(|id| removal(id).into()).collect(),
+        response: Response::DeleteAcls(response),
+    })
 }
 
 fn invalid(message: impl Into<alloc::string::String>) -> ApiError {

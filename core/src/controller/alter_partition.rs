@@ -15,13 +15,13 @@ use ottla_wire::{
     metadata::{MetadataRecord, PartitionChangeRecord},
 };
 
-use super::{Controller, Decision, RequestError, Response, leadership::Target};
+use super::{Decision, Elector, RequestError, Response, leadership::Target};
 use crate::{
     log::remote::ledger::Ledger,
     metadata::{PartitionImage, TopicImage},
 };
 
-impl Controller {
+impl Elector<'_> {
     /// `with_epochs`: whether the request version carries broker epochs.
     pub(super) fn alter_partitions(
         &self,
@@ -29,18 +29,20 @@ impl Controller {
         with_epochs: bool,
     ) -> Result<Decision, RequestError> {
         let fields = &request.unknown_tagged_fields;
-        if let Some(records) = Ledger::of(&self.image).decide(fields, self.settings.node_id) {
+        if let Some(records) =
+            Ledger::of(self.cluster.image).decide(fields, self.cluster.settings.node_id)
+        {
             let response = Response::AlterPartition(AlterPartitionResponse::default());
             return Ok(Decision { records, response });
         }
-        let broker = self.image.broker(request.broker_id);
+        let broker = self.cluster.image.broker(request.broker_id);
         if broker.is_none_or(|broker| broker.epoch != request.broker_epoch) {
             return Err(super::brokers::STALE_EPOCH);
         }
         let mut records = Vec::new();
         let mut response = AlterPartitionResponse::default();
         for topic in &request.topics {
-            let topic_image = self.image.topic_by_id(topic.topic_id);
+            let topic_image = self.cluster.image.topic_by_id(topic.topic_id);
             let partitions = topic.partitions.iter().map(|partition| {
                 let outcome = match topic_image {
                     None => Err(ErrorCode::UnknownTopicId),
@@ -161,7 +163,7 @@ impl Controller {
             return Err(ErrorCode::InvalidRequest);
         }
         let is_eligible = |member: &BrokerState| {
-            let broker = self.image.broker(member.broker_id);
+            let broker = self.cluster.image.broker(member.broker_id);
             broker.is_some_and(|broker| {
                 let same = member.broker_epoch == -1 || member.broker_epoch == broker.epoch;
                 same && broker.is_active() && !current.is_lost(member.broker_id)

@@ -20,11 +20,11 @@ use ottla_wire::messages::{
 use ottla_wire::metadata::{ClearElrRecord, ConfigRecord, MetadataRecord, PartitionChangeRecord};
 use ottla_wire::{ErrorCode, Str};
 
-use super::features::MIN_ISR;
 use super::leadership::retained_elr;
 use super::names::validate_topic_name;
 use super::request::{ApiError, Response, fields};
-use super::{Controller, Decision, RequestError, check_count, resource_configs};
+use super::{ClusterView, features::MIN_ISR};
+use super::{Decision, RequestError, check_count, resource_configs};
 use crate::config::{self, Entries, Kind, Update, Value, listener_suffix, spelling};
 use crate::log::remote::ledger;
 use crate::metadata::{ConfigResource, ResourceType};
@@ -47,7 +47,7 @@ struct ResourceChanges<'a> {
 
 type Outcome = Result<Vec<MetadataRecord>, ApiError>;
 
-impl Controller {
+impl ClusterView<'_> {
     pub(super) fn incremental_alter_configs(
         &self,
         request: &IncrementalAlterConfigsRequest,
@@ -318,15 +318,14 @@ impl Controller {
             if *key == ledger::TAKE_OVER {
                 records.extend(
                     value
-                        .map(|it| tiered::take_over(&self.image, it))
+                        .map(|it| tiered::take_over(self.image, it))
                         .transpose()?,
                 );
                 continue;
             }
             if *key == REMOTE_STORAGE && resource.kind == ResourceType::Topic {
                 let topic = &resource.name;
-                records
-                    .extend(self.with_layers(|it| tiered::switch(it, &self.image, topic, after)));
+                records.extend(self.with_layers(|it| tiered::switch(it, self.image, topic, after)));
             }
             if *key == MIN_ISR && self.image.elr_enabled() {
                 check_min_isr(resource, value)?;
@@ -407,7 +406,7 @@ impl Controller {
 
     fn check_topic_rules(&self, topic: &str, values: &Entries) -> Result<(), ApiError> {
         let reject = |why: String| Err(ApiError::new(ErrorCode::InvalidConfig, why));
-        self.with_layers(|layers| tiered::check(layers, &self.image, topic, values))
+        self.with_layers(|layers| tiered::check(layers, self.image, topic, values))
             .or_else(reject)?;
         let number = |name| {
             self.with_layers(|layers| match layers.topic_value(name, values) {

@@ -15,7 +15,7 @@ use ottla_wire::{
     metadata::MetadataRecord,
 };
 
-use super::{Controller, Decision, RequestError, Response, leadership::Target};
+use super::{Decision, Elector, RequestError, Response, leadership::Target};
 
 /// The tag of [`intact_replica_field`], far from the tags that Kafka assigns.
 const INTACT_REPLICA_TAG: u32 = 0x6f75;
@@ -41,7 +41,7 @@ pub fn intact_replica_field() -> RawTaggedField {
     }
 }
 
-impl Controller {
+impl Elector<'_> {
     /// Rejects directory ids that are reserved, repeated or registered to another broker, as
     /// happens when a directory is copied or moved to another node. Apache Kafka's controllers
     /// crash on a log that registers a directory twice.
@@ -50,8 +50,12 @@ impl Controller {
         broker_id: i32,
         ids: &[Uuid],
     ) -> Result<(), RequestError> {
-        let is_known = self.image.supports_directory_assignment();
-        let others = self.image.brokers().filter(|broker| broker.id != broker_id);
+        let is_known = self.cluster.image.supports_directory_assignment();
+        let others = self
+            .cluster
+            .image
+            .brokers()
+            .filter(|broker| broker.id != broker_id);
         let mut in_use = others.flat_map(|broker| &broker.log_dirs);
         let mut seen = BTreeSet::new();
         let is_fresh = |id: &Uuid| !id.is_reserved() && seen.insert(*id);
@@ -70,13 +74,13 @@ impl Controller {
         lost: &[Uuid],
     ) -> Vec<MetadataRecord> {
         let is_lost = |id: &Uuid| lost.contains(id);
-        let current = self.image.broker(broker_id);
+        let current = self.cluster.image.broker(broker_id);
         let current = current.map_or(&[][..], |broker| &broker.log_dirs);
-        if !self.image.supports_directory_assignment() || !current.iter().any(is_lost) {
+        if !self.cluster.image.supports_directory_assignment() || !current.iter().any(is_lost) {
             return Vec::new();
         }
         let mut records = Vec::new();
-        for topic in self.image.topics() {
+        for topic in self.cluster.image.topics() {
             for (&index, partition) in &topic.partitions {
                 if partition
                     .directory(broker_id)
@@ -92,8 +96,10 @@ impl Controller {
         if !remaining.is_empty() {
             // A record cannot express an empty list, and a broker without directories is about to
             // exit.
-            records
-                .extend(self.registration_change(broker_id, |change| change.log_dirs = remaining));
+            records.extend(
+                self.cluster
+                    .registration_change(broker_id, |change| change.log_dirs = remaining),
+            );
         }
         records
     }
@@ -105,15 +111,15 @@ impl Controller {
         broker_id: i32,
         cordoned: Option<&[Uuid]>,
     ) -> Option<MetadataRecord> {
-        let cordoned = cordoned.filter(|_| self.image.supports_cordoned_directories())?;
-        let broker = self.image.broker(broker_id)?;
+        let cordoned = cordoned.filter(|_| self.cluster.image.supports_cordoned_directories())?;
+        let broker = self.cluster.image.broker(broker_id)?;
         let mut own_cordoned = broker.log_dirs.clone();
         own_cordoned.retain(|id| cordoned.contains(id));
         let current = broker.cordoned_log_dirs.as_deref().unwrap_or_default();
         if own_cordoned == current {
             return None;
         }
-        self.registration_change(broker_id, |change| {
+        self.cluster.registration_change(broker_id, |change| {
             change.cordoned_log_dirs = Some(own_cordoned)
         })
     }
@@ -122,10 +128,10 @@ impl Controller {
         &self,
         request: &AssignReplicasToDirsRequest,
     ) -> Result<Decision, RequestError> {
-        let broker = self.image.broker(request.broker_id);
+        let broker = self.cluster.image.broker(request.broker_id);
         let broker = broker.filter(|broker| broker.epoch == request.broker_epoch);
         let broker = broker.ok_or(super::brokers::STALE_EPOCH)?;
-        if !self.image.supports_directory_assignment() {
+        if !self.cluster.image.supports_directory_assignment() {
             return Err(TOO_OLD);
         }
         let (mut records, mut seen) = (Vec::new(), BTreeSet::new());
@@ -184,7 +190,7 @@ impl Controller {
         directory: Uuid,
         is_intact: bool,
     ) -> Result<Option<MetadataRecord>, ErrorCode> {
-        let topic = self.image.topic_by_id(topic_id);
+        let topic = self.cluster.image.topic_by_id(topic_id);
         let topic = topic.ok_or(ErrorCode::UnknownTopicId)?;
         let current = topic.partition(index);
         let current = current.ok_or(ErrorCode::UnknownTopicOrPartition)?;

@@ -12,13 +12,13 @@ use ottla_wire::{
 };
 
 use super::{
-    Controller, Decision, RequestError, Response, check_count,
+    Decision, Elector, RequestError, Response, check_count,
     leadership::{Election, Target},
     request::{ApiError, fields},
 };
 use crate::metadata::PartitionImage;
 
-impl Controller {
+impl Elector<'_> {
     pub(super) fn elect_leaders(
         &self,
         request: &ElectLeadersRequest,
@@ -50,7 +50,7 @@ impl Controller {
                 });
             }
         } else {
-            for topic in self.image.topics() {
+            for topic in self.cluster.image.topics() {
                 let partitions = topic.partitions.keys();
                 // A request for all partitions omits those that needed no election.
                 let partitions = partitions.filter_map(|&index| match elect(&topic.name, index) {
@@ -80,7 +80,7 @@ impl Controller {
     ) -> Result<MetadataRecord, ApiError> {
         // The message omits the topic name, which may be long and would repeat for every partition.
         let unknown = |message| ApiError::new(ErrorCode::UnknownTopicOrPartition, message);
-        let topic = self.image.topic(name);
+        let topic = self.cluster.image.topic(name);
         let topic = topic.ok_or_else(|| unknown("There is no such topic."))?;
         let partition = topic.partition(index);
         let partition = partition.ok_or_else(|| unknown("There is no such partition."))?;

@@ -9,8 +9,11 @@ use ottla_wire::messages::{UpdateFeaturesRequest, UpdateFeaturesResponse};
 use ottla_wire::metadata::{ConfigRecord, FeatureLevelRecord, MetadataRecord};
 use ottla_wire::{ErrorCode, Str};
 
-use super::request::{ApiError, Response};
-use super::{Controller, Decision};
+use super::Decision;
+use super::{
+    ClusterView,
+    request::{ApiError, Response},
+};
 use crate::metadata::features::{self, Feature};
 use crate::metadata::{ConfigResource, ResourceType, SupportedVersions};
 
@@ -40,7 +43,7 @@ struct UpdateContext<'a> {
 /// The levels of `metadata.version` that added records. A downgrade below one could lose metadata.
 const LEVELS_WITH_NEW_RECORDS: [i16; 9] = [7, 8, 11, 13, 14, 15, 17, 23, 30];
 
-impl Controller {
+impl ClusterView<'_> {
     pub(super) fn update_features(
         &self,
         request: &UpdateFeaturesRequest,

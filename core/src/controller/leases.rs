@@ -27,9 +27,11 @@ use ottla_wire::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Controller, Decision, RequestError, Response, activation::NOT_REGISTERED};
+use super::{
+    Decision, Elector, RequestError, Response, recovery::Recovery, registration::NOT_REGISTERED,
+};
 use crate::{
-    metadata::PartitionImage,
+    metadata::{MetadataImage, PartitionImage},
     time::{Duration, Instant, Now},
 };
 
@@ -57,86 +59,92 @@ struct Unaware {
     since: Instant,
 }
 
-impl Controller {
+impl Leases {
     /// The previous controller may have deposed any broker, in the log below `log_end`.
-    pub(super) fn reset_leases(&mut self, now: Now, log_end: i64) {
+    pub(super) fn starting_at(image: &MetadataImage, now: Now, log_end: i64) -> Self {
         let (offset, since) = (log_end - 1, now.monotonic);
-        let brokers = self.image.alive_brokers();
-        self.leases = Leases {
+        let brokers = image.alive_brokers();
+        Self {
             unaware: brokers
                 .map(|it| (it.id, Unaware { offset, since }))
                 .collect(),
             leaving: BTreeMap::new(),
-        };
+        }
     }
 
     /// Called before the record at `offset` is applied to the image.
-    pub(super) fn track_deposed_leader(&mut self, record: &MetadataRecord, offset: i64) {
-        if let Some((change, before)) = self.changed_partition(record)
+    pub(super) fn track_deposed_leader(
+        &mut self,
+        image: &MetadataImage,
+        record: &MetadataRecord,
+        offset: i64,
+        since: Instant,
+    ) {
+        if let Some((change, before)) = changed_partition(image, record)
             && let Some(leader) = before.leader()
             && change.leader >= 0
             && change.leader != leader
             && !drops(change, leader)
         {
-            let since = self.recovery.now;
-            let unaware = self.leases.unaware.entry(leader);
+            let unaware = self.unaware.entry(leader);
             unaware.or_insert(Unaware { offset, since }).offset = offset;
         }
     }
 
-    /// Handles BrokerHeartbeat, and decides whether it renews the lease.
-    pub(super) fn on_heartbeat(
+    /// Rejects the heartbeat of a leaving broker that wants to serve, or keeps the broker fenced.
+    pub(super) fn admit(
         &mut self,
         now: Now,
-        mut request: BrokerHeartbeatRequest,
-    ) -> Result<Decision, RequestError> {
-        let id = request.broker_id;
-        self.leases.leaving.retain(|_, it| now.monotonic < *it);
-        if self.leases.leaving.contains_key(&id) && !request.want_fence && !request.want_shut_down {
-            if self.is_active(id) {
+        request: &mut BrokerHeartbeatRequest,
+        is_active: bool,
+    ) -> Result<(), RequestError> {
+        self.leaving.retain(|_, it| now.monotonic < *it);
+        let is_leaving = self.leaving.contains_key(&request.broker_id);
+        if is_leaving && !request.want_fence && !request.want_shut_down {
+            if is_active {
                 return Err(NOT_REGISTERED);
             }
             request.want_fence = true;
         }
-        let mut decision = self.heartbeat(now, &request)?;
-        if let Some(unaware) = self.leases.unaware.get(&id)
-            && let Response::Heartbeat(response) = &mut decision.response
-        {
-            // The change may have been reverted.
-            let offset = unaware.offset.min(self.next_offset - 1);
-            if request.current_metadata_offset >= offset || self.cannot_report(id) {
-                self.leases.unaware.remove(&id);
-            } else {
-                response.is_caught_up = false;
-            }
-        }
-        Ok(decision)
+        Ok(())
     }
 
-    /// Handles UnregisterBroker once the broker has no lease.
-    pub(super) fn on_unregistration(
+    /// Returns whether an accepted heartbeat may renew the lease.
+    pub(super) fn on_heartbeat(
         &mut self,
-        now: Now,
-        id: i32,
-    ) -> Result<Decision, RequestError> {
-        if self.may_hold_lease(id) {
-            let until = now.monotonic.after(LEAVING_EXPIRY);
-            self.leases.leaving.insert(id, until);
-            return Ok(deferred(Vec::new()));
+        request: &BrokerHeartbeatRequest,
+        log_end: i64,
+        recovery: &Recovery,
+    ) -> bool {
+        let id = request.broker_id;
+        // The change may have been reverted.
+        let is_behind = |it: &Unaware| request.current_metadata_offset < it.offset.min(log_end - 1);
+        if self.unaware.get(&id).is_some_and(is_behind) && !recovery.cannot_report(id) {
+            return false;
         }
-        self.leases.leaving.remove(&id);
-        self.leases.unaware.remove(&id);
-        self.unregister_broker(id)
+        self.unaware.remove(&id);
+        true
+    }
+
+    /// Defers an unregistration until the broker has given up its lease.
+    pub(super) fn on_leaving(&mut self, now: Now, id: i32) -> Decision {
+        self.leaving.insert(id, now.monotonic.after(LEAVING_EXPIRY));
+        deferred(Vec::new())
+    }
+
+    pub(super) fn on_unregistered(&mut self, id: i32) {
+        self.leaving.remove(&id);
+        self.unaware.remove(&id);
     }
 
     /// Defers a reassignment that drops a broker which may act as leader, and deposes that broker.
-    pub(super) fn after_handover(&self, decision: Decision) -> Decision {
+    pub(super) fn after_handover(&self, elector: Elector<'_>, decision: Decision) -> Decision {
         let (mut records, mut deposed) = (Vec::new(), BTreeSet::new());
         for record in &decision.records {
-            if let Some((change, before)) = self.changed_partition(record)
+            if let Some((change, before)) = changed_partition(elector.cluster.image, record)
                 && drops(change, before.leader)
                 && before.is_in_sync(change.leader)
-                && self.may_hold_lease(before.leader)
+                && may_hold_lease(elector, before.leader)
             {
                 deposed.insert(before.leader);
                 records.push(MetadataRecord::from(PartitionChangeRecord {
@@ -147,49 +155,57 @@ impl Controller {
                 }));
             }
         }
-        if records.is_empty() && !self.drops_unaware_broker(&decision) {
+        if records.is_empty() && !self.drops_unaware_broker(elector, &decision) {
             return decision;
         }
         // Brokers send a heartbeat as soon as they apply a registration change, even an empty one.
-        let prompt = |id: &i32| self.registration_change(*id, |_| {});
+        let prompt = |id: &i32| elector.cluster.registration_change(*id, |_| {});
         records.extend(deposed.first().and_then(prompt));
         deferred(records)
     }
 
     /// Makes a leader retry an ISR change that would complete a reassignment too early.
-    pub(super) fn unless_leased(&self, decision: Decision) -> Result<Decision, RequestError> {
-        match self.drops_unaware_broker(&decision) {
+    pub(super) fn unless_leased(
+        &self,
+        elector: Elector<'_>,
+        decision: Decision,
+    ) -> Result<Decision, RequestError> {
+        match self.drops_unaware_broker(elector, &decision) {
             true => Err(STILL_LEASED),
             false => Ok(decision),
         }
     }
 
-    fn drops_unaware_broker(&self, decision: &Decision) -> bool {
-        let is_recent = |it: &Unaware| self.recovery.now.since(it.since) < self.session_timeout();
+    fn drops_unaware_broker(&self, elector: Elector<'_>, decision: &Decision) -> bool {
+        let is_recent = |it: &Unaware| {
+            elector.recovery.now().since(it.since) < elector.cluster.session_timeout()
+        };
         let is_unaware =
-            |id| self.leases.unaware.get(&id).is_some_and(is_recent) && self.may_hold_lease(id);
+            |id| self.unaware.get(&id).is_some_and(is_recent) && may_hold_lease(elector, id);
         let records = decision.records.iter();
-        let mut changes = records.filter_map(|it| self.changed_partition(it));
+        let mut changes = records.filter_map(|it| changed_partition(elector.cluster.image, it));
         changes.any(|(change, before)| {
             let mut followers = before.isr.iter().filter(|id| **id != before.leader);
             change.replicas.is_some() && followers.any(|id| drops(change, *id) && is_unaware(*id))
         })
     }
+}
 
-    fn may_hold_lease(&self, id: i32) -> bool {
-        self.is_active(id) && self.session_end(id).is_some() && !self.cannot_report(id)
-    }
+pub(super) fn may_hold_lease(elector: Elector<'_>, id: i32) -> bool {
+    elector.is_active(id)
+        && elector.sessions.end(id).is_some()
+        && !elector.recovery.cannot_report(id)
+}
 
-    fn changed_partition<'a>(
-        &'a self,
-        record: &'a MetadataRecord,
-    ) -> Option<(&'a PartitionChangeRecord, &'a PartitionImage)> {
-        let MetadataRecord::PartitionChange(change) = record else {
-            return None;
-        };
-        let (topic_id, index) = (change.topic_id, change.partition_id);
-        Some((change, self.image.partition_by_id(topic_id, index)?))
-    }
+fn changed_partition<'a>(
+    image: &'a MetadataImage,
+    record: &'a MetadataRecord,
+) -> Option<(&'a PartitionChangeRecord, &'a PartitionImage)> {
+    let MetadataRecord::PartitionChange(change) = record else {
+        return None;
+    };
+    let (topic_id, index) = (change.topic_id, change.partition_id);
+    Some((change, image.partition_by_id(topic_id, index)?))
 }
 
 /// Whether the change sets an ISR without this broker.

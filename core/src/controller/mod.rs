@@ -15,6 +15,18 @@
 //! | --- | --- | --- | --- | --- |
 //! | standby | rejected with NOT_CONTROLLER | counted towards the next snapshot | ignored | ignored |
 //! | active | validated and appended | published, response sent | uncommitted records reverted; active | uncommitted records reverted; standby |
+//!
+//! [`Controller`] routes each input to components whose state is private:
+//!
+//! | component | state |
+//! | --- | --- |
+//! | `RecordWriter` | the image, the log's offsets, uncommitted appends and their responses |
+//! | `Activation` | the first records of an epoch, until they are committed |
+//! | `Sessions`, `Leases`, `Recovery` | brokers' heartbeats, deposed leaders, and reports of logs |
+//! | `SnapshotSchedule`, `PeriodicElections`, `TokenSweep` | when periodic work is due |
+//!
+//! Requests are decided on read-only borrows of these: the image alone, a `ClusterView`, or an
+//! `Elector` if leadership can move.
 
 mod acls;
 mod activation;
@@ -25,6 +37,7 @@ mod clocks;
 mod configs;
 mod directories;
 mod elect_leaders;
+mod elector;
 mod features;
 mod identity;
 mod invariants;
@@ -40,24 +53,26 @@ mod reachability;
 mod reassign;
 mod recorded;
 mod recovery;
+mod registration;
 mod request;
 mod resource_configs;
 mod scram;
+mod sessions;
+mod snapshots;
 mod tokens;
 mod topics;
 mod types;
+mod view;
+mod writer;
 
 #[cfg(test)]
 mod tests;
 
-use alloc::collections::VecDeque;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use ottla_wire::metadata::MetadataRecord;
 use serde::{Deserialize, Serialize};
 
-pub use activation::{SelfRegistration, broker_features};
 pub use clocks::clock_field;
 pub use directories::{LAST_IN_SYNC, intact_replica_field};
 #[doc(hidden)]
@@ -67,20 +82,17 @@ pub use random::Seed;
 pub use reachability::Reachability;
 #[doc(hidden)]
 pub use recovery::{LogReport, LogReports, LogSummary, log_reports_field};
+pub use registration::{SelfRegistration, broker_features};
 pub use request::{ApiError, ProducerIdBlock, Request, RequestError, Response};
-pub use resource_configs::{CLIENT_METRICS_KEYS, GROUP_KEYS, ResourceConfigKey};
 pub use tokens::token_owner;
 pub use types::{AppendRejection, ControllerSettings, Input, Output, TimerReason};
 
+use self::{balance::PeriodicElections, elector::Elector, view::ClusterView};
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::controller::*;
-use crate::config::Layers;
+pub use crate::config::resource_keys::{CLIENT_METRICS_KEYS, GROUP_KEYS, ResourceConfigKey};
 use crate::limits;
-use crate::marks;
-use crate::metadata::{
-    ConfigResource, MetadataDelta, MetadataImage, ReplayError, TransactionBuffer, Undo,
-    record_version,
-};
+use crate::metadata::{MetadataImage, ReplayError};
 use crate::partition::Ticket;
 use crate::time::{Instant, Now};
 
@@ -91,20 +103,6 @@ pub const PRODUCER_ID_BLOCK_SIZE: i64 = 1000;
 enum Role {
     Standby,
     Active { epoch: i32 },
-}
-
-/// An uncommitted append.
-#[derive(Debug, Serialize, Deserialize)]
-struct InFlight {
-    last_offset: i64,
-    #[serde(with = "crate::redact::records")]
-    records: Arc<[MetadataRecord]>,
-    undo: Vec<Undo>,
-    /// The response to the request that produced the records.
-    reply: Option<(Ticket, Response)>,
-    /// Responses to later requests that wrote nothing. They depend only on this append being
-    /// committed.
-    read_only_replies: Vec<(Ticket, Response)>,
 }
 
 /// The records and the response that result from a request.
@@ -118,19 +116,12 @@ struct Decision {
 pub struct Controller {
     settings: ControllerSettings,
     role: Role,
-    /// Includes uncommitted records.
-    image: MetadataImage,
-    transactions: TransactionBuffer,
-    next_offset: i64,
-    in_flight: VecDeque<InFlight>,
-    committed: i64,
-    bytes_since_snapshot: u64,
-    snapshot_end: i64,
-    snapshot_due: Option<Instant>,
-    sessions: brokers::Sessions,
-    elections: balance::PeriodicElections,
+    writer: writer::RecordWriter,
+    snapshots: snapshots::SnapshotSchedule,
+    sessions: sessions::Sessions,
+    elections: PeriodicElections,
     activation: activation::Activation,
-    token_sweep_at: Instant,
+    token_sweep: tokens::TokenSweep,
     /// A recording has it in the snapshot's trailer.
     #[serde(skip)]
     recovery: recovery::Recovery,
@@ -146,18 +137,12 @@ impl Controller {
         Self {
             settings,
             role: Role::Standby,
-            image: MetadataImage::new(),
-            transactions: TransactionBuffer::default(),
-            next_offset: 0,
-            in_flight: VecDeque::new(),
-            committed: -1,
-            bytes_since_snapshot: 0,
-            snapshot_end: 0,
-            snapshot_due: None,
-            sessions: brokers::Sessions::default(),
-            elections: balance::PeriodicElections::default(),
+            writer: writer::RecordWriter::new(),
+            snapshots: snapshots::SnapshotSchedule::default(),
+            sessions: sessions::Sessions::default(),
+            elections: PeriodicElections::default(),
             activation: activation::Activation::default(),
-            token_sweep_at: Instant::default(),
+            token_sweep: tokens::TokenSweep::default(),
             recovery: recovery::Recovery::default(),
             leases: leases::Leases::default(),
         }
@@ -172,7 +157,19 @@ impl Controller {
     /// The image, including uncommitted records.
     #[must_use]
     pub const fn image(&self) -> &MetadataImage {
-        &self.image
+        self.writer.image()
+    }
+
+    const fn cluster(&self) -> ClusterView<'_> {
+        self.writer.view(&self.settings)
+    }
+
+    const fn elector(&self) -> Elector<'_> {
+        Elector {
+            cluster: self.cluster(),
+            sessions: &self.sessions,
+            recovery: &self.recovery,
+        }
     }
 
     /// The quorum epoch if this controller is active, or `None` on a standby.
@@ -187,16 +184,17 @@ impl Controller {
     /// When the driver must next pass [`Input::Timer`], and why.
     #[must_use]
     pub fn next_timer(&self) -> Option<(Instant, TimerReason)> {
-        let snapshot = self.snapshot_due.map(|at| (at, TimerReason::Snapshot));
-        let session = self.session_due().map(|at| (at, TimerReason::Session));
-        let election = self.election_due().map(|at| (at, TimerReason::Election));
-        let tokens = self
-            .token_sweep_due()
-            .map(|at| (at, TimerReason::TokenSweep));
-        let active_only = [session, election, tokens].into_iter().flatten();
+        let cluster = self.cluster();
+        let active_only = [
+            (self.sessions.due(cluster), TimerReason::Session),
+            (self.elections.due(cluster), TimerReason::Election),
+            (self.token_sweep.due(cluster), TimerReason::TokenSweep),
+        ];
         active_only
+            .into_iter()
             .filter(|_| self.active_epoch().is_some())
-            .chain(snapshot)
+            .chain([(self.snapshots.due(), TimerReason::Snapshot)])
+            .filter_map(|(at, reason)| Some((at?, reason)))
             .min_by_key(|due| due.0)
     }
 
@@ -209,27 +207,25 @@ impl Controller {
         out: &mut Vec<Output>,
     ) -> Result<(), ReplayError> {
         let sampled = crate::probe::ENABLED.then(|| (self.abstract_state(), probe::kind(&input)));
-        self.recovery.now = now.monotonic;
+        self.recovery.advance(now.monotonic);
         match input {
-            Input::Replay { offset, record } => self.replay(offset, record)?,
+            Input::Replay { offset, record } => self.writer.replay(offset, record)?,
             Input::BecameLeader {
                 epoch,
                 log_end,
                 bootstrap,
-            } => {
-                self.activate(epoch, log_end, &bootstrap, out)?;
-                self.open_sessions(now);
-                self.reset_leases(now, log_end);
-                self.recovery = recovery::Recovery::starting_at(now.monotonic);
-                self.elections = balance::PeriodicElections::starting_at(now.monotonic);
-            }
+            } => self.activate(now, epoch, log_end, &bootstrap, out)?,
             Input::Request {
                 ticket,
                 request,
                 seed,
             } => self.request(now, ticket, request, seed, out)?,
             Input::Committed { last_offset, bytes } => {
-                self.commit(now, last_offset, bytes, out);
+                self.writer.commit(last_offset, out);
+                self.activation.on_committed(last_offset);
+                if self.snapshots.add(&self.settings, now.monotonic, bytes) {
+                    out.extend(self.snapshots.request(self.writer.committed()));
+                }
             }
             Input::AppendRefused { why } => {
                 self.revert_uncommitted(RequestError::append_rejected(why), out)
@@ -239,11 +235,9 @@ impl Controller {
                 self.revert_uncommitted(RequestError::not_controller(), out);
             }
             Input::BrokerLost { broker_id, is_gone } => {
-                self.on_broker_disconnected(now, broker_id, is_gone)
+                self.sessions.on_disconnected(now, broker_id, is_gone)
             }
-            Input::SnapshotTaken { end_offset } => {
-                self.snapshot_end = self.snapshot_end.max(end_offset);
-            }
+            Input::SnapshotTaken { end_offset } => self.snapshots.on_taken(end_offset),
             Input::Timer => self.on_timer(now, out)?,
         }
         if let Some(sampled) = sampled {
@@ -256,18 +250,27 @@ impl Controller {
     }
 
     fn on_timer(&mut self, now: Now, out: &mut Vec<Output>) -> Result<(), ReplayError> {
-        if self.snapshot_due.is_some_and(|due| due <= now.monotonic) {
-            self.snapshot(out);
+        if self.snapshots.due().is_some_and(|due| due <= now.monotonic) {
+            out.extend(self.snapshots.request(self.writer.committed()));
         }
         if self.active_epoch().is_some() {
             self.append_activation_records(out)?;
             let records = self.fence_expired(now);
             self.append_in_parts(records, None, out)?;
-            let records = self.elect_preferred(now);
-            self.append_in_parts(records, None, out)?;
-            let records = self.elect_leaderless(now);
-            self.append_in_parts(records, None, out)?;
-            let records = self.remove_expired_tokens(now);
+            for elect in [
+                PeriodicElections::elect_preferred,
+                PeriodicElections::elect_leaderless,
+            ] {
+                let elector = Elector {
+                    cluster: self.writer.view(&self.settings),
+                    sessions: &self.sessions,
+                    recovery: &self.recovery,
+                };
+                let records = elect(&mut self.elections, elector, now);
+                self.append_in_parts(records, None, out)?;
+            }
+            let cluster = self.writer.view(&self.settings);
+            let records = self.token_sweep.remove_expired(cluster, now);
             self.append_in_parts(records, None, out)?;
         }
         Ok(())
@@ -275,46 +278,37 @@ impl Controller {
 
     /// Reserves the next offset for a quorum control record, and returns it.
     pub fn reserve(&mut self) -> i64 {
-        let last_offset = self.next_offset;
-        self.next_offset += 1;
-        self.in_flight.push_back(InFlight {
-            last_offset,
-            records: Arc::new([]),
-            undo: Vec::new(),
-            reply: None,
-            read_only_replies: Vec::new(),
-        });
-        last_offset
-    }
-
-    fn replay(&mut self, offset: i64, record: MetadataRecord) -> Result<(), ReplayError> {
-        let image = &mut self.image;
-        let mut ignored = MetadataDelta::default();
-        self.transactions.feed(offset, record, |record| {
-            image.replay(record, &mut ignored).map(|_| ())
-        })?;
-        self.next_offset = self.next_offset.max(offset + 1);
-        self.committed = self.committed.max(offset);
-        Ok(())
+        self.writer.reserve()
     }
 
     /// Becomes active. An empty log gets the bootstrap records (KIP-778) in a transaction
     /// (KIP-868). A transaction that the previous leader left open is aborted.
     fn activate(
         &mut self,
+        now: Now,
         epoch: i32,
         log_end: i64,
         bootstrap: &[MetadataRecord],
         out: &mut Vec<Output>,
     ) -> Result<(), ReplayError> {
         self.role = Role::Active { epoch };
-        self.next_offset = log_end;
-        self.committed = log_end - 1;
-        let is_empty = self.image == MetadataImage::new();
-        let left_open = self.transactions.open_since().is_some();
-        self.transactions = TransactionBuffer::default();
-        let records = self.activation_records(is_empty, left_open, bootstrap);
-        self.start_activation(records, out)
+        let left_open = self.writer.activate(log_end);
+        let records = self.cluster().activation_records(left_open, bootstrap);
+        self.activation = activation::Activation::new(records);
+        self.append_activation_records(out)?;
+        self.sessions = sessions::Sessions::open(self.cluster(), now, self.writer.next_offset());
+        self.leases = leases::Leases::starting_at(self.image(), now, log_end);
+        self.recovery = recovery::Recovery::starting_at(now.monotonic);
+        self.elections = PeriodicElections::starting_at(now.monotonic);
+        Ok(())
+    }
+
+    fn append_activation_records(&mut self, out: &mut Vec<Output>) -> Result<(), ReplayError> {
+        for batch in self.activation.unappended() {
+            self.append(batch, None, out)?;
+            self.activation.on_appended(self.writer.next_offset() - 1);
+        }
+        Ok(())
     }
 
     fn request(
@@ -335,7 +329,7 @@ impl Controller {
         let decided = self.decide(now, request, seed);
         let checked = decided.and_then(|decision| {
             if is_bounded {
-                self.check_size(&decision.records)?;
+                self.writer.check_size(&decision.records)?;
             }
             Ok(decision)
         });
@@ -353,76 +347,64 @@ impl Controller {
         }
     }
 
-    /// Checks that the records fit one batch. An oversized append would fail in the log, so a
-    /// single request could stop the controller.
-    fn check_size(&self, records: &[MetadataRecord]) -> Result<(), RequestError> {
-        check_count(records)?;
-        let version = self.image.metadata_version();
-        let mut bytes = limits::BATCH_HEADER_BYTES;
-        for record in records {
-            let value = record
-                .to_bytes(record_version(record, version))
-                .map_err(|_| RequestError::unwritable())?;
-            bytes += value.len() + limits::METADATA_RECORD_OVERHEAD_BYTES;
-            if bytes > limits::METADATA_BATCH_BYTES_MAX {
-                return Err(RequestError::too_large());
-            }
-        }
-        Ok(())
-    }
-
     fn decide(&mut self, now: Now, request: Request, seed: Seed) -> Result<Decision, RequestError> {
+        let (image, cluster, elector) = (self.image(), self.cluster(), self.elector());
         Ok(match request {
-            Request::CreateTopics(request) => self.create_topics(&request, seed)?,
-            Request::DeleteTopics(request) => self.delete_topics(&request),
-            Request::CreatePartitions(request) => self.create_partitions(&request, seed)?,
-            Request::AlterConfigs(request) => self.alter_configs(&request)?,
+            Request::CreateTopics(request) => cluster.create_topics(&request, seed)?,
+            Request::DeleteTopics(request) => cluster.delete_topics(&request),
+            Request::CreatePartitions(request) => cluster.create_partitions(&request, seed)?,
+            Request::AlterConfigs(request) => cluster.alter_configs(&request)?,
             Request::IncrementalAlterConfigs(request) => {
-                self.incremental_alter_configs(&request)?
+                cluster.incremental_alter_configs(&request)?
             }
             Request::UpdateFeatures {
                 request,
                 version,
                 voters,
                 quorum_level,
-            } => self.update_features(&request, version, &voters, quorum_level),
+            } => cluster.update_features(&request, version, &voters, quorum_level),
             Request::AllocateProducerIds {
                 broker_id,
                 broker_epoch,
             } => self.allocate_producer_ids(broker_id, broker_epoch)?,
-            Request::RegisterController(request) => self.register_controller(request)?,
-            Request::RegisterBroker(registration) => self.register_broker(*registration),
-            Request::UnfenceBroker { broker_id } => self.unfence_broker(broker_id)?,
+            Request::RegisterController(request) => cluster.register_controller(request)?,
+            Request::RegisterBroker(registration) => {
+                cluster.register_broker(*registration, self.writer.next_offset())
+            }
+            Request::UnfenceBroker { broker_id } => cluster.unfence_broker(broker_id)?,
             Request::ElectAfterRestart { broker_id, from } => {
-                self.elect_after_restart(broker_id, from.as_ref())
+                cluster.elect_after_restart(broker_id, from.as_ref())
             }
             Request::TakeOffline {
                 broker_id,
                 partitions,
-            } => self.take_offline(broker_id, &partitions),
+            } => elector.take_offline(broker_id, &partitions),
             Request::TakeIn(request) => self.on_broker_registration(now, *request)?,
             Request::Heartbeat(request) => self.on_heartbeat(now, request)?,
             Request::AlterPartition {
                 request,
                 with_epochs,
-            } => self.unless_leased(self.alter_partitions(&request, with_epochs)?)?,
-            Request::AssignReplicas(request) => self.assign_replicas(&request)?,
-            Request::ElectLeaders(request) => self.elect_leaders(&request)?,
-            Request::AlterReassignments(request) => {
-                self.after_handover(self.alter_reassignments(&request)?)
+            } => {
+                let decision = elector.alter_partitions(&request, with_epochs)?;
+                self.leases.unless_leased(elector, decision)?
             }
-            Request::ListReassignments(request) => self.list_reassignments(&request),
+            Request::AssignReplicas(request) => elector.assign_replicas(&request)?,
+            Request::ElectLeaders(request) => elector.elect_leaders(&request)?,
+            Request::AlterReassignments(request) => self
+                .leases
+                .after_handover(elector, elector.alter_reassignments(&request)?),
+            Request::ListReassignments(request) => elector.list_reassignments(&request),
             Request::UnregisterBroker { broker_id } => self.on_unregistration(now, broker_id)?,
-            Request::CreateAcls(request) => self.create_acls(&request, seed),
-            Request::DeleteAcls(request) => self.delete_acls(&request)?,
-            Request::AlterQuotas(request) => self.alter_quotas(&request),
-            Request::AlterScram(request) => self.alter_scram(&request),
-            Request::CreateToken(it) => self.create_token(now.wall, (&it.0, &it.1), seed)?,
+            Request::CreateAcls(request) => acls::create_acls(image, &request, seed),
+            Request::DeleteAcls(request) => acls::delete_acls(image, &request)?,
+            Request::AlterQuotas(request) => quotas::alter_quotas(image, &request),
+            Request::AlterScram(request) => scram::alter_scram(image, &request),
+            Request::CreateToken(it) => cluster.create_token(now.wall, (&it.0, &it.1), seed)?,
             Request::RenewToken(it) => {
-                self.renew_token(now.wall, (&it.0.hmac, &it.1), it.0.renew_period_ms)?
+                cluster.renew_token(now.wall, (&it.0.hmac, &it.1), it.0.renew_period_ms)?
             }
             Request::ExpireToken(it) => {
-                self.expire_token(now.wall, (&it.0.hmac, &it.1), it.0.expiry_time_period_ms)?
+                cluster.expire_token(now.wall, (&it.0.hmac, &it.1), it.0.expiry_time_period_ms)?
             }
         })
     }
@@ -432,11 +414,11 @@ impl Controller {
         broker_id: i32,
         broker_epoch: Option<i64>,
     ) -> Result<Decision, RequestError> {
-        let registered = self.image.broker(broker_id).map(|broker| broker.epoch);
+        let registered = self.image().broker(broker_id).map(|broker| broker.epoch);
         if broker_epoch.is_some() && broker_epoch != registered {
             return Err(brokers::STALE_EPOCH);
         }
-        let first = self.image.next_producer_id();
+        let first = self.image().next_producer_id();
         let record = ottla_wire::metadata::ProducerIdsRecord {
             broker_id,
             broker_epoch: registered.unwrap_or(-1),
@@ -466,123 +448,27 @@ impl Controller {
         self.append(records, reply, out)
     }
 
-    /// Applies and appends the records. A response without records waits for all pending appends,
-    /// because it may depend on them.
     fn append(
         &mut self,
         records: Vec<MetadataRecord>,
         reply: Option<(Ticket, Response)>,
         out: &mut Vec<Output>,
     ) -> Result<(), ReplayError> {
-        if records.is_empty() {
-            match (reply, self.in_flight.back_mut()) {
-                (Some(reply), Some(last)) => last.read_only_replies.push(reply),
-                (Some((ticket, response)), None) => out.push(Output::Reply {
-                    ticket,
-                    answer: Ok(response),
-                }),
-                (None, _) => {}
-            }
-            return Ok(());
-        }
-        let mut delta = MetadataDelta::default();
-        let mut undo = Vec::with_capacity(records.len());
-        for (offset, record) in (self.next_offset..).zip(&records) {
-            self.track_deposed_leader(record, offset);
-            self.track_complete_replicas(record);
-            match self.image.replay(record, &mut delta) {
-                Ok(step) => undo.push(step),
-                Err(error) => {
-                    for step in undo.into_iter().rev() {
-                        self.image.undo(step);
-                    }
-                    return Err(error);
-                }
-            }
-        }
-        let records: Arc<[MetadataRecord]> = records.into();
-        let base_offset = self.next_offset;
-        let count = i64::try_from(records.len()).unwrap_or(i64::MAX);
-        self.next_offset += count;
-        self.in_flight.push_back(InFlight {
-            last_offset: self.next_offset - 1,
-            records: Arc::clone(&records),
-            undo,
-            reply,
-            read_only_replies: Vec::new(),
-        });
-        out.push(Output::Append {
-            base_offset,
-            records,
-        });
-        Ok(())
-    }
-
-    fn commit(&mut self, now: Now, last_offset: i64, bytes: u64, out: &mut Vec<Output>) {
-        let done = |batch: &mut InFlight| batch.last_offset <= last_offset;
-        let reply = |(ticket, response)| Output::Reply {
-            ticket,
-            answer: Ok(response),
-        };
-        while let Some(batch) = self.in_flight.pop_front_if(done) {
-            self.committed = batch.last_offset;
-            out.extend(batch.read_only_replies.into_iter().map(reply));
-            out.push(Output::Publish {
-                last_offset: batch.last_offset,
-                records: batch.records,
-            });
-            out.extend(batch.reply.map(reply));
-        }
-        self.on_activation_committed(last_offset);
-        // On a standby, every replayed record is committed.
-        self.committed = self.committed.max(last_offset);
-        self.bytes_since_snapshot = self.bytes_since_snapshot.saturating_add(bytes);
-        if self.bytes_since_snapshot >= self.settings.max_bytes_between_snapshots {
-            self.snapshot(out);
-        } else if self.snapshot_due.is_none() {
-            let interval = self.settings.max_snapshot_interval;
-            self.snapshot_due = interval.map(|interval| now.monotonic.after(interval));
-        }
-    }
-
-    /// Reverts all uncommitted records, and fails the requests that wait for them.
-    fn revert_uncommitted(&mut self, error: RequestError, out: &mut Vec<Output>) {
-        marks::METADATA_TAKEN_BACK.reach();
-        let mut tickets = Vec::new();
-        while let Some(batch) = self.in_flight.pop_back() {
-            for step in batch.undo.into_iter().rev() {
-                self.image.undo(step);
-            }
-            let replies = batch.read_only_replies.into_iter().rev().chain(batch.reply);
-            tickets.extend(replies.map(|(ticket, _)| ticket));
-        }
-        self.next_offset = self.committed + 1;
-        self.on_activation_reverted();
-        let replies = tickets.into_iter().rev();
-        out.extend(replies.map(|ticket| Output::Reply {
-            ticket,
-            answer: Err(error),
-        }));
-    }
-
-    fn snapshot(&mut self, out: &mut Vec<Output>) {
-        let end_offset = self.committed + 1;
-        self.bytes_since_snapshot = 0;
-        self.snapshot_due = None;
-        if end_offset > self.snapshot_end {
-            out.push(Output::Snapshot { end_offset });
-        }
-    }
-
-    /// Calls `read` with this node's configuration layers, which supply the topic defaults.
-    fn with_layers<T>(&self, read: impl FnOnce(&Layers<'_>) -> T) -> T {
-        read(&Layers {
-            broker: self
-                .image
-                .configs(&ConfigResource::broker(self.settings.node_id)),
-            cluster: self.image.configs(&ConfigResource::broker_default()),
-            file: &self.settings.file,
+        let Self {
+            writer,
+            leases,
+            recovery,
+            ..
+        } = self;
+        writer.append(records, reply, out, |image, record, offset| {
+            leases.track_deposed_leader(image, record, offset, recovery.now());
+            recovery.track_complete_replicas(image, record);
         })
+    }
+
+    fn revert_uncommitted(&mut self, error: RequestError, out: &mut Vec<Output>) {
+        self.writer.revert_uncommitted(error, out);
+        self.activation.on_reverted();
     }
 }
 

@@ -10,13 +10,16 @@ use ottla_wire::messages::{CreatePartitionsRequest, CreatePartitionsResponse};
 use ottla_wire::metadata::MetadataRecord;
 use ottla_wire::{ErrorCode, Str};
 
-use super::placement::{new_partition, place};
 use super::random::Seed;
 use super::request::{ApiError, Response, fields};
-use super::{Controller, Decision, RequestError, check_count};
+use super::{
+    ClusterView,
+    placement::{new_partition, place},
+};
+use super::{Decision, RequestError, check_count};
 use crate::metadata::{MetadataImage, PartitionImage};
 
-impl Controller {
+impl ClusterView<'_> {
     pub(super) fn create_partitions(
         &self,
         request: &CreatePartitionsRequest,
@@ -101,7 +104,7 @@ impl Controller {
                 .zip(assignments)
                 .map(|(index, a)| {
                     let factor = usize::try_from(factor).ok();
-                    manual_assignment(&self.image, &a.broker_ids, factor, index)
+                    manual_assignment(self.image, &a.broker_ids, factor, index)
                 })
                 .collect::<Result<Vec<_>, _>>()?,
             None => self.placed_partitions(additional, factor, seed)?,
@@ -126,10 +129,10 @@ impl Controller {
                  fenced or in controlled shutdown."
             ))
         };
-        let placed = place(&self.image, count, factor, seed).map_err(reject)?;
+        let placed = place(self.image, count, factor, seed).map_err(reject)?;
         placed
             .iter()
-            .map(|r| new_partition(&self.image, r).ok_or_else(no_active_broker))
+            .map(|r| new_partition(self.image, r).ok_or_else(no_active_broker))
             .collect()
     }
 }

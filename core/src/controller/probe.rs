@@ -22,12 +22,12 @@ pub(crate) static MACHINE: Machine = Machine {
 impl Controller {
     pub(super) fn abstract_state(&self) -> State {
         let role = self.active_epoch().map_or("standby", |_| "active");
-        let log = if self.in_flight.is_empty() {
-            ""
-        } else {
+        let log = if self.writer.has_uncommitted() {
             "uncommitted"
+        } else {
+            ""
         };
-        let is_fenced = self.image.brokers().any(|broker| broker.fenced);
+        let is_fenced = self.image().brokers().any(|broker| broker.fenced);
         [role, log, if is_fenced { "broker-fenced" } else { "" }, ""]
     }
 }

@@ -18,72 +18,70 @@ use ottla_wire::{
     metadata::MetadataRecord,
 };
 
-use super::{ApiError, Controller, Decision, Response, request::fields};
+use super::{ApiError, Decision, Response, request::fields};
 use crate::{
-    metadata::{QuotaEntity, quota_record},
+    metadata::{MetadataImage, QuotaEntity, quota_record},
     quota::{CLIENT_ID, IP, QuotaKind, USER},
 };
 
-impl Controller {
-    /// The changes of one entity apply completely or not at all.
-    pub(super) fn alter_quotas(&self, request: &AlterClientQuotasRequest) -> Decision {
-        let mut counts: BTreeMap<QuotaEntity, usize> = BTreeMap::new();
-        for entry in &request.entries {
-            *counts.entry(entity_of(entry)).or_default() += 1;
-        }
-        let mut records = Vec::new();
-        let entries = request.entries.iter().map(|entry| {
-            let entity = entity_of(entry);
-            let changes = match counts[&entity] {
-                1 => self.quota_changes(&entity, &entry.ops),
-                _ => Err("The request has the entity more than once.".into()),
-            };
-            let changes = changes.map_err(|text| ApiError::new(ErrorCode::InvalidRequest, text));
-            let (error_code, error_message) = fields(changes.map(|new| records.extend(new)));
-            let parts = entry.entity.iter().map(|part| response::EntityData {
-                entity_type: part.entity_type.clone(),
-                entity_name: part.entity_name.clone(),
-                ..Default::default()
-            });
-            response::EntryData {
-                error_code,
-                error_message,
-                entity: parts.collect(),
-                ..Default::default()
-            }
-        });
-        let response = Response::AlterQuotas(AlterClientQuotasResponse {
-            entries: entries.collect(),
+/// The changes of one entity apply completely or not at all.
+pub(super) fn alter_quotas(image: &MetadataImage, request: &AlterClientQuotasRequest) -> Decision {
+    let mut counts: BTreeMap<QuotaEntity, usize> = BTreeMap::new();
+    for entry in &request.entries {
+        *counts.entry(entity_of(entry)).or_default() += 1;
+    }
+    let mut records = Vec::new();
+    let entries = request.entries.iter().map(|entry| {
+        let entity = entity_of(entry);
+        let changes = match counts[&entity] {
+            1 => quota_changes(image, &entity, &entry.ops),
+            _ => Err("The request has the entity more than once.".into()),
+        };
+        let changes = changes.map_err(|text| ApiError::new(ErrorCode::InvalidRequest, text));
+        let (error_code, error_message) = fields(changes.map(|new| records.extend(new)));
+        let parts = entry.entity.iter().map(|part| response::EntityData {
+            entity_type: part.entity_type.clone(),
+            entity_name: part.entity_name.clone(),
             ..Default::default()
         });
-        if request.validate_only {
-            records.clear();
+        response::EntryData {
+            error_code,
+            error_message,
+            entity: parts.collect(),
+            ..Default::default()
         }
-        Decision { records, response }
+    });
+    let response = Response::AlterQuotas(AlterClientQuotasResponse {
+        entries: entries.collect(),
+        ..Default::default()
+    });
+    if request.validate_only {
+        records.clear();
     }
+    Decision { records, response }
+}
 
-    fn quota_changes(
-        &self,
-        entity: &QuotaEntity,
-        changes: &[OpData],
-    ) -> Result<Vec<MetadataRecord>, String> {
-        let (kinds, current) = (kinds_for(entity)?, self.image.quotas_of(entity));
-        let (mut seen, mut records) = (BTreeSet::new(), Vec::new());
-        for change in changes {
-            if !seen.insert(&change.key) {
-                return Err("The request has a quota key more than once.".into());
-            }
-            let value = (!change.remove).then_some(change.value);
-            if let Some(value) = value {
-                check_address(entity)?;
-                check_value(kinds, &change.key, value)?;
-            }
-            if current.and_then(|values| values.get(&change.key)).copied() != value {
-                records.push(quota_record(entity, &change.key.detach(), value));
-            }
+fn quota_changes(
+    image: &MetadataImage,
+    entity: &QuotaEntity,
+    changes: &[OpData],
+) -> Result<Vec<MetadataRecord>, String> {
+    let (kinds, current) = (kinds_for(entity)?, image.quotas_of(entity));
+    let (mut seen, mut records) = (BTreeSet::new(), Vec::new());
+    for change in changes {
+        if !seen.insert(&change.key) {
+            return Err("The request has a quota key more than once.".into());
         }
-        Ok(records)
+        let value = (!change.remove).then_some(change.value);
+        if let Some(value) = value {
+            check_address(entity)?;
+            check_value(kinds, &change.key, value)?;
+        }
+        if current.and_then(|values| values.get(&change.key)).copied() != value {
+            records.push(quota_record(entity, &change.key.detach(), value));
+        }
     }
+    Ok(records)
 }
 
 fn entity_of(entry: &EntryData) -> QuotaEntity {

@@ -22,14 +22,14 @@ use ottla_wire::{
 };
 
 use super::{
-    Controller, Decision, RequestError, Response, check_count,
+    Decision, Elector, RequestError, Response, check_count,
     leadership::{Election, Target},
     partitions::check_replicas,
     request::{ApiError, fields},
 };
 use crate::metadata::{PartitionImage, TopicImage};
 
-impl Controller {
+impl Elector<'_> {
     pub(super) fn alter_reassignments(
         &self,
         request: &AlterPartitionReassignmentsRequest,
@@ -81,6 +81,7 @@ impl Controller {
     ) -> Decision {
         let topics = match &request.topics {
             None => self
+                .cluster
                 .image
                 .topics()
                 .filter_map(|t| ongoing(t, None))
@@ -88,7 +89,7 @@ impl Controller {
             Some(topics) => {
                 let known = topics.iter().filter_map(|topic| {
                     ongoing(
-                        self.image.topic(&topic.name)?,
+                        self.cluster.image.topic(&topic.name)?,
                         Some(&topic.partition_indexes),
                     )
                 });
@@ -113,17 +114,17 @@ impl Controller {
         keeps_count: bool,
     ) -> Result<Option<MetadataRecord>, ApiError> {
         let unknown = || ApiError::plain(ErrorCode::UnknownTopicOrPartition);
-        let topic = self.image.topic(name).ok_or_else(unknown)?;
+        let topic = self.cluster.image.topic(name).ok_or_else(unknown)?;
         let partition = topic.partition(index).ok_or_else(unknown)?;
         let target = match replicas {
             Some(replicas) => {
                 let count = keeps_count.then_some(partition.replication_factor());
-                check_replicas(&self.image, replicas, count)?;
+                check_replicas(self.cluster.image, replicas, count)?;
                 start_reassignment(partition, replicas)
             }
             None => cancellation(partition)?,
         };
-        if target.election == Election::Unclean && !self.is_unclean_allowed(topic) {
+        if target.election == Election::Unclean && !self.cluster.is_unclean_allowed(topic) {
             return Err(ApiError::new(
                 ErrorCode::InvalidReplicaAssignment,
                 "The reassignment cannot be cancelled: none of the original replicas has all committed records.",

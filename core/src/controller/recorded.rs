@@ -11,16 +11,20 @@ impl Controller {
     /// The state that follows the serialized controller in a snapshot. Recordings of the first
     /// layout lack it.
     pub(crate) fn trailer(&self) -> (&Recovery, &BTreeSet<i32>, &Leases) {
-        (&self.recovery, &self.sessions.given_up, &self.leases)
+        (&self.recovery, self.sessions.given_up(), &self.leases)
     }
 
     pub(crate) fn restore_trailer(&mut self, trailer: (Recovery, BTreeSet<i32>, Leases)) {
-        (self.recovery, self.sessions.given_up, self.leases) = trailer;
+        let given_up;
+        (self.recovery, given_up, self.leases) = trailer;
+        for id in given_up {
+            self.sessions.give_up(id);
+        }
     }
 
     /// The offsets of the last committed record and of the last appended one.
     pub(crate) fn last_offsets(&self) -> (i64, i64) {
-        (self.committed, self.next_offset - 1)
+        (self.writer.committed(), self.writer.next_offset() - 1)
     }
 
     /// The token that a request names by its HMAC. A recording has the id instead of the HMAC.
@@ -31,7 +35,7 @@ impl Controller {
             _ => return None,
         };
         let signer = TokenSigner::of(&self.settings.file)?;
-        let mut ids = self.image.delegation_tokens().keys();
+        let mut ids = self.image().delegation_tokens().keys();
         ids.find(|id| signer.verifies(id, hmac))
     }
 

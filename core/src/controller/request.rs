@@ -21,24 +21,24 @@ use ottla_wire::messages::{
 use ottla_wire::{ErrorCode, Str};
 use serde::{Deserialize, Serialize};
 
-use super::{AppendRejection, activation::SelfRegistration};
+use super::{AppendRejection, SelfRegistration};
 use crate::{security::Principal, time::Timestamp};
 
 /// A request to the controller. Client requests are passed as decoded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
     /// Create topics, or only validate them.
-    #[serde(serialize_with = "crate::redact::create_topics")]
+    #[serde(serialize_with = "crate::metadata::redact::create_topics")]
     CreateTopics(CreateTopicsRequest),
     /// Delete topics, by name or id.
     DeleteTopics(DeleteTopicsRequest),
     /// Add partitions to existing topics.
     CreatePartitions(CreatePartitionsRequest),
     /// Replace all configured values of resources.
-    #[serde(serialize_with = "crate::redact::alter_configs")]
+    #[serde(serialize_with = "crate::metadata::redact::alter_configs")]
     AlterConfigs(AlterConfigsRequest),
     /// Change some configured values of resources (KIP-339).
-    #[serde(serialize_with = "crate::redact::incremental_alter_configs")]
+    #[serde(serialize_with = "crate::metadata::redact::incremental_alter_configs")]
     IncrementalAlterConfigs(IncrementalAlterConfigsRequest),
     /// Change the finalized levels of features (KIP-584).
     UpdateFeatures {

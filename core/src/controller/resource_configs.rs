@@ -1,184 +1,14 @@
-//! Definitions and validation of the configuration keys of groups and client metrics subscriptions.
+//! Validation of the configurations of groups and client metrics subscriptions.
 
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 
 use ottla_wire::ErrorCode;
 
 use super::request::ApiError;
-use crate::config::java_syntax::{is_duration, is_malformed_regex};
-use crate::config::spelling::{java_trim, join_distinct, trim};
-use crate::config::{Entries, Kind, Layers, Value, broker_key};
+use crate::config::resource_keys::{CLIENT_METRICS_KEYS, GROUP_KEYS, ResourceConfigKey};
+use crate::config::{Entries, Layers, Value, broker_key};
 use crate::metadata::ResourceType;
-
-/// A key of a group or of a client metrics subscription.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ResourceConfigKey {
-    /// The key as clients send it.
-    pub name: &'static str,
-    /// The type that values must parse as.
-    pub kind: Kind,
-    /// The value that applies if neither the key nor its synonym is set.
-    pub default: &'static str,
-    /// The broker key that gives the default; empty if there is none.
-    pub synonym: &'static str,
-    /// The documentation that DescribeConfigs returns.
-    pub doc: &'static str,
-    /// The minimum of a numeric value.
-    min: i32,
-    /// The allowed values. Empty if the key is not an enumeration.
-    allowed: &'static [&'static str],
-}
-
-impl ResourceConfigKey {
-    const fn doc(mut self, doc: &'static str) -> Self {
-        self.doc = doc;
-        self
-    }
-
-    /// The value as Kafka describes it. Text that is not a valid value is returned unchanged.
-    #[must_use]
-    pub fn canonical(&self, text: &str) -> String {
-        self.stored_form(text).unwrap_or_else(|_| text.into())
-    }
-
-    /// Checks a value, and returns it in Kafka's spelling. That is also what is stored: Kafka's
-    /// group coordinator fails on a number with blanks around it.
-    pub(super) fn stored_form(&self, text: &str) -> Result<String, ApiError> {
-        let invalid = |code, why: &str| {
-            let message = format!(
-                "Invalid value {text} for configuration {}: {why}",
-                self.name
-            );
-            Err(ApiError::new(code, message))
-        };
-        let reject = |why: &str| invalid(ErrorCode::InvalidConfig, why);
-        let value = trim(text);
-        let lower_case = value.to_ascii_lowercase();
-        match (self.kind, value.parse::<i32>()) {
-            (Kind::Int, Err(_)) => reject("Not a number of type INT"),
-            (Kind::Int, Ok(ms)) if self.name == "interval.ms" => match ms {
-                _ if (self.min..=PUSH_INTERVAL_MS_MAX).contains(&ms) => Ok(ms.to_string()),
-                _ => invalid(
-                    ErrorCode::InvalidRequest,
-                    &format!("Value must be from {} to {PUSH_INTERVAL_MS_MAX}", self.min),
-                ),
-            },
-            (Kind::Int, Ok(number)) if number < self.min => {
-                reject(&format!("Value must be at least {}", self.min))
-            }
-            (Kind::Int, Ok(number)) => Ok(number.to_string()),
-            (Kind::List, _) => {
-                let items = || java_trim(text).split(',').map(str::trim_ascii);
-                if !value.is_empty() && items().any(str::is_empty) {
-                    return reject("List items must not be empty");
-                }
-                let mut patterns = items().filter(|item| !item.is_empty() && self.name == "match");
-                match patterns.find(|item| !is_client_match(item)) {
-                    Some(item) => reject(&format!("Illegal client matching pattern: {item}")),
-                    None => Ok(join_distinct(items())),
-                }
-            }
-            _ if self.name == "share.auto.offset.reset" => match value.split_once(':') {
-                None if ["earliest", "latest"].contains(&lower_case.as_str()) => Ok(lower_case),
-                Some(("by_duration", duration)) if is_duration(duration) => Ok(value.into()),
-                _ => reject("Must be earliest, latest or by_duration:PnDTnHnMn.nS"),
-            },
-            (Kind::Boolean, _) if self.allowed.contains(&lower_case.as_str()) => Ok(lower_case),
-            _ if self.allowed.contains(&value) => Ok(value.into()),
-            _ => reject(&format!(
-                "String must be one of: {}",
-                self.allowed.join(", ")
-            )),
-        }
-    }
-}
-
-/// Kafka's upper bound for a subscription's `interval.ms`.
-const PUSH_INTERVAL_MS_MAX: i32 = 3_600_000;
-
-/// Whether `item` is `SELECTOR=REGEX` (KIP-714).
-fn is_client_match(item: &str) -> bool {
-    const SELECTORS: [&str; 6] = [
-        "client_id",
-        "client_instance_id",
-        "client_software_name",
-        "client_software_version",
-        "client_source_address",
-        "client_source_port",
-    ];
-    let parts = item.trim_end_matches('=').split_once('=');
-    parts.is_some_and(|(selector, pattern)| {
-        SELECTORS.contains(&java_trim(selector))
-            && !pattern.contains('=')
-            && !is_malformed_regex(java_trim(pattern))
-    })
-}
-
-const fn number(
-    name: &'static str,
-    default: &'static str,
-    synonym: &'static str,
-    min: i32,
-) -> ResourceConfigKey {
-    ResourceConfigKey {
-        name,
-        kind: Kind::Int,
-        default,
-        synonym,
-        doc: "",
-        min,
-        allowed: &[],
-    }
-}
-
-const fn text(
-    name: &'static str,
-    kind: Kind,
-    default: &'static str,
-    synonym: &'static str,
-    allowed: &'static [&'static str],
-) -> ResourceConfigKey {
-    ResourceConfigKey {
-        name,
-        kind,
-        default,
-        synonym,
-        doc: "",
-        min: 0,
-        allowed,
-    }
-}
-
-/// The keys of a group, sorted by name.
-#[rustfmt::skip]
-pub static GROUP_KEYS: &[ResourceConfigKey] = &[
-    number("consumer.assignment.interval.ms", "1000", "group.consumer.assignment.interval.ms", 0).doc("The minimum time in milliseconds between two assignments of a consumer group."),
-    number("consumer.heartbeat.interval.ms", "5000", "group.consumer.heartbeat.interval.ms", 1).doc("How often a member of a consumer group must send a heartbeat, in milliseconds."),
-    number("consumer.session.timeout.ms", "45000", "group.consumer.session.timeout.ms", 1).doc("The time in milliseconds without a heartbeat after which a member of a consumer group is removed."),
-    number("share.assignment.interval.ms", "1000", "group.share.assignment.interval.ms", 0).doc("The minimum time in milliseconds between two assignments of a share group."),
-    text("share.auto.offset.reset", Kind::String, "latest", "", &[]).doc("Where a share group starts to read a partition: `earliest`, `latest`, or `by_duration:` and an ISO 8601 duration (PT1H) for records that are not older than it."),
-    number("share.delivery.count.limit", "5", "group.share.delivery.count.limit", 2).doc("The maximum number of delivery attempts for a record in a share group."),
-    number("share.heartbeat.interval.ms", "5000", "group.share.heartbeat.interval.ms", 1).doc("How often a member of a share group must send a heartbeat, in milliseconds."),
-    text("share.isolation.level", Kind::String, "read_uncommitted", "", &["read_committed", "read_uncommitted"]).doc("Which records of transactions a share group gets: only those that are committed (`read_committed`), or all, even aborted ones (`read_uncommitted`)."),
-    number("share.partition.max.record.locks", "2000", "group.share.partition.max.record.locks", 100).doc("How many records of a partition a share group may hold locked at once."),
-    number("share.record.lock.duration.ms", "30000", "group.share.record.lock.duration.ms", 1000).doc("How many milliseconds a record stays locked for the share group member that acquired it."),
-    text("share.renew.acknowledge.enable", Kind::Boolean, "true", "", &["true", "false"]).doc("Whether members of a share group may renew the lock of a record."),
-    number("share.session.timeout.ms", "45000", "group.share.session.timeout.ms", 1).doc("The time in milliseconds without a heartbeat after which a member of a share group is removed."),
-    number("streams.assignment.interval.ms", "1000", "group.streams.assignment.interval.ms", 0).doc("The minimum time in milliseconds between two assignments of a streams group."),
-    number("streams.heartbeat.interval.ms", "5000", "group.streams.heartbeat.interval.ms", 1).doc("How often a member of a streams group must send a heartbeat, in milliseconds."),
-    number("streams.initial.rebalance.delay.ms", "3000", "group.streams.initial.rebalance.delay.ms", 0).doc("How many milliseconds a new streams group waits for more members before its first assignment."),
-    number("streams.num.standby.replicas", "0", "group.streams.num.standby.replicas", 0).doc("How many standby copies of each task's state a streams group keeps."),
-    number("streams.session.timeout.ms", "45000", "group.streams.session.timeout.ms", 1).doc("The time in milliseconds without a heartbeat after which a member of a streams group is removed."),
-];
-
-/// The keys of a client metrics subscription (KIP-714), sorted by name.
-#[rustfmt::skip]
-pub static CLIENT_METRICS_KEYS: &[ResourceConfigKey] = &[
-    number("interval.ms", "300000", "", 100).doc("How often a client pushes its metrics, in milliseconds."),
-    text("match", Kind::List, "", "", &[]).doc("The clients that the subscription applies to: comma-separated NAME=REGEX selectors, all of which must match. Empty matches every client."),
-    text("metrics", Kind::List, "", "", &[]).doc("Comma-separated name prefixes of the metrics to push. `*` selects all metrics, and an empty list selects none."),
-];
 
 /// Checks a group's values against the broker's bounds, and that each session timeout exceeds its
 /// heartbeat interval.
@@ -261,7 +91,8 @@ pub(super) fn stored_form(kind: ResourceType, name: &str, text: &str) -> Result<
         _ => (ErrorCode::InvalidRequest, "client metrics"),
     };
     let unknown = || ApiError::new(code, format!("Unknown {what} config name: {name}"));
-    key(kind, name).ok_or_else(unknown)?.stored_form(text)
+    let stored = key(kind, name).ok_or_else(unknown)?.stored_form(text);
+    stored.map_err(|(code, message)| ApiError::new(code, message))
 }
 
 fn invalid_config(why: String) -> Result<(), ApiError> {

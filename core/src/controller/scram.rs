@@ -12,86 +12,100 @@ use ottla_wire::{
     metadata::{MetadataRecord, RemoveUserScramCredentialRecord},
 };
 
-use super::{ApiError, Controller, Decision, Response, request::fields};
-use crate::security::scram::{Credential, ITERATIONS_MAX, ITERATIONS_MIN, ScramMechanism};
+use super::{ApiError, Decision, Response, request::fields};
+use crate::{
+    metadata::MetadataImage,
+    security::scram::{Credential, ITERATIONS_MAX, ITERATIONS_MIN, ScramMechanism},
+};
 
 /// 3.5-IV2, the first `metadata.version` with SCRAM records.
 const METADATA_VERSION_MIN: i16 = 11;
 
-impl Controller {
-    /// As in Kafka, a request may change only one credential of each user.
-    pub(super) fn alter_scram(&self, request: &AlterUserScramCredentialsRequest) -> Decision {
-        let deletions = request.deletions.iter();
-        let deletions = deletions.map(|it| (&it.name, self.delete_credential(it)));
-        let upsertions = request.upsertions.iter();
-        let upsertions = upsertions.map(|it| (&it.name, self.upsert_credential(it)));
-        let mut changes: BTreeMap<&Str, Result<MetadataRecord, ApiError>> = BTreeMap::new();
-        for (user, change) in deletions.chain(upsertions) {
-            let message = "A request may alter only one credential of a user.";
-            let duplicate = || Err(ApiError::new(ErrorCode::DuplicateResource, message));
-            let known = changes.entry(user).and_modify(|first| {
-                if first.is_ok() {
-                    *first = duplicate();
-                }
-            });
-            known.or_insert(change);
-        }
-        let mut records = Vec::new();
-        let results = changes.into_iter().map(|(user, change)| {
-            let (error_code, error_message) = fields(change.map(|record| records.push(record)));
-            AlterUserScramCredentialsResult {
-                user: user.clone(),
-                error_code,
-                error_message,
-                ..Default::default()
+/// As in Kafka, a request may change only one credential of each user.
+pub(super) fn alter_scram(
+    image: &MetadataImage,
+    request: &AlterUserScramCredentialsRequest,
+) -> Decision {
+    let deletions = request.deletions.iter();
+    let deletions = deletions.map(|it| (&it.name, delete_credential(image, it)));
+    let upsertions = request.upsertions.iter();
+    let upsertions = upsertions.map(|it| (&it.name, upsert_credential(image, it)));
+    let mut changes: BTreeMap<&Str, Result<MetadataRecord, ApiError>> = BTreeMap::new();
+    for (user, change) in deletions.chain(upsertions) {
+        let message = "A request may alter only one credential of a user.";
+        let duplicate = || Err(ApiError::new(ErrorCode::DuplicateResource, message));
+        let known = changes.entry(user).and_modify(|first| {
+            if first.is_ok() {
+                *first = duplicate();
             }
         });
-        let response = Response::AlterScram(AlterUserScramCredentialsResponse {
-            results: results.collect(),
+        known.or_insert(change);
+    }
+    let mut records = Vec::new();
+    let results = changes.into_iter().map(|(user, change)| {
+        let (error_code, error_message) = fields(change.map(|record| records.push(record)));
+        AlterUserScramCredentialsResult {
+            user: user.clone(),
+            error_code,
+            error_message,
             ..Default::default()
-        });
-        Decision { records, response }
-    }
+        }
+    });
+    let response = Response::AlterScram(AlterUserScramCredentialsResponse {
+        results: results.collect(),
+        ..Default::default()
+    });
+    Decision { records, response }
+}
 
-    fn scram_mechanism(&self, user: &str, code: i8) -> Result<ScramMechanism, ApiError> {
-        if self.image.metadata_version() < METADATA_VERSION_MIN {
-            let message = "SCRAM needs metadata.version 3.5-IV2 or later.";
-            return Err(ApiError::new(ErrorCode::UnsupportedVersion, message));
-        }
-        if user.is_empty() {
-            let message = "The user name must not be empty.";
-            return Err(ApiError::new(ErrorCode::UnacceptableCredential, message));
-        }
-        let message = "Unknown SCRAM mechanism.";
-        let unknown = || ApiError::new(ErrorCode::UnsupportedSaslMechanism, message);
-        ScramMechanism::from_code(code).ok_or_else(unknown)
+fn scram_mechanism(
+    image: &MetadataImage,
+    user: &str,
+    code: i8,
+) -> Result<ScramMechanism, ApiError> {
+    if image.metadata_version() < METADATA_VERSION_MIN {
+        let message = "SCRAM needs metadata.version 3.5-IV2 or later.";
+        return Err(ApiError::new(ErrorCode::UnsupportedVersion, message));
     }
+    if user.is_empty() {
+        let message = "The user name must not be empty.";
+        return Err(ApiError::new(ErrorCode::UnacceptableCredential, message));
+    }
+    let message = "Unknown SCRAM mechanism.";
+    let unknown = || ApiError::new(ErrorCode::UnsupportedSaslMechanism, message);
+    ScramMechanism::from_code(code).ok_or_else(unknown)
+}
 
-    fn delete_credential(&self, it: &ScramCredentialDeletion) -> Result<MetadataRecord, ApiError> {
-        let mechanism = self.scram_mechanism(&it.name, it.mechanism)?;
-        if self.image.scram_credential(&it.name, mechanism).is_none() {
-            let message = format!("The user has no {} credential.", mechanism.name());
-            return Err(ApiError::new(ErrorCode::ResourceNotFound, message));
-        }
-        let record = RemoveUserScramCredentialRecord {
-            name: it.name.detach(),
-            mechanism: it.mechanism,
-            ..Default::default()
-        };
-        Ok(record.into())
+fn delete_credential(
+    image: &MetadataImage,
+    it: &ScramCredentialDeletion,
+) -> Result<MetadataRecord, ApiError> {
+    let mechanism = scram_mechanism(image, &it.name, it.mechanism)?;
+    if image.scram_credential(&it.name, mechanism).is_none() {
+        let message = format!("The user has no {} credential.", mechanism.name());
+        return Err(ApiError::new(ErrorCode::ResourceNotFound, message));
     }
+    let record = RemoveUserScramCredentialRecord {
+        name: it.name.detach(),
+        mechanism: it.mechanism,
+        ..Default::default()
+    };
+    Ok(record.into())
+}
 
-    fn upsert_credential(&self, it: &ScramCredentialUpsertion) -> Result<MetadataRecord, ApiError> {
-        let mechanism = self.scram_mechanism(&it.name, it.mechanism)?;
-        let unacceptable = |message| Err(ApiError::new(ErrorCode::UnacceptableCredential, message));
-        if !(ITERATIONS_MIN..=ITERATIONS_MAX).contains(&it.iterations) {
-            let range = format!("from {ITERATIONS_MIN} to {ITERATIONS_MAX}");
-            return unacceptable(format!("The number of iterations must be {range}."));
-        }
-        if it.salted_password.is_empty() {
-            return unacceptable("The salted password must not be empty.".into());
-        }
-        let keys = Credential::from_salted(mechanism, &it.salted_password, &it.salt, it.iterations);
-        Ok(keys.into_record(it.name.detach(), mechanism).into())
+fn upsert_credential(
+    image: &MetadataImage,
+    it: &ScramCredentialUpsertion,
+) -> Result<MetadataRecord, ApiError> {
+    let mechanism = scram_mechanism(image, &it.name, it.mechanism)?;
+    let unacceptable = |message| Err(ApiError::new(ErrorCode::UnacceptableCredential, message));
+    if !(ITERATIONS_MIN..=ITERATIONS_MAX).contains(&it.iterations) {
+        let range = format!("from {ITERATIONS_MIN} to {ITERATIONS_MAX}");
+        return unacceptable(format!("The number of iterations must be {range}."));
     }
+    if it.salted_password.is_empty() {
+        return unacceptable("The salted password must not be empty.".into());
+    }
+    let keys = Credential::from_salted(mechanism, &it.salted_password, &it.salt, it.iterations);
+    Ok(keys.into_record(it.name.detach(), mechanism).into())
 }

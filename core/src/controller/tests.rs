@@ -22,8 +22,11 @@ use ottla_wire::metadata::FeatureLevelRecord;
 use ottla_wire::{ErrorCode, Str, Uuid};
 
 use super::*;
-use crate::config::Entries;
 use crate::metadata::{Endpoint, ResourceType, features};
+use crate::{
+    config::Entries,
+    metadata::{ConfigResource, MetadataDelta, TransactionBuffer},
+};
 
 mod alter_partition;
 mod clocks;

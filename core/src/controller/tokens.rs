@@ -8,8 +8,9 @@ use ottla_wire::{
     messages::{CreateDelegationTokenRequest, CreateDelegationTokenResponse},
     metadata::{MetadataRecord, RemoveDelegationTokenRecord},
 };
+use serde::{Deserialize, Serialize};
 
-use super::{Controller, Decision, RequestError, Response, Seed};
+use super::{ClusterView, Decision, RequestError, Response, Seed};
 use crate::{
     config::Value,
     limits::DELEGATION_TOKENS_MAX,
@@ -38,7 +39,7 @@ pub fn token_owner(request: &CreateDelegationTokenRequest, requester: &Principal
     }
 }
 
-impl Controller {
+impl ClusterView<'_> {
     pub(super) fn create_token(
         &self,
         now: Timestamp,
@@ -116,23 +117,6 @@ impl Controller {
         }
     }
 
-    /// When expired tokens are next removed. They cannot authenticate in the meantime.
-    pub(super) fn token_sweep_due(&self) -> Option<Instant> {
-        (!self.image.delegation_tokens().is_empty()).then_some(self.token_sweep_at)
-    }
-
-    pub(super) fn remove_expired_tokens(&mut self, now: Now) -> Vec<MetadataRecord> {
-        if self.token_sweep_due().is_none_or(|due| now.monotonic < due) {
-            return Vec::new();
-        }
-        let interval = self.token_setting("delegation.token.expiry.check.interval.ms");
-        let interval = Duration::from_millis(interval.unsigned_abs());
-        self.token_sweep_at = now.monotonic.after(interval);
-        let tokens = self.image.delegation_tokens().values();
-        let expired = tokens.filter(|token| token.is_expired(now.wall));
-        expired.map(|token| removal(&token.id)).collect()
-    }
-
     fn token_signer(&self) -> Result<TokenSigner, RequestError> {
         let message = "delegation.token.secret.key is not set on the controller.";
         let disabled = error(ErrorCode::DelegationTokenAuthDisabled, message);
@@ -171,6 +155,34 @@ impl Controller {
     fn token_deadline(&self, now: Timestamp, key: &'static str, requested_ms: i64) -> Timestamp {
         let requested = Some(requested_ms).filter(|ms| *ms > 0).unwrap_or(i64::MAX);
         Timestamp(now.0.saturating_add(self.token_setting(key).min(requested)))
+    }
+}
+
+/// When expired tokens are next removed. They cannot authenticate in the meantime.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct TokenSweep {
+    at: Instant,
+}
+
+impl TokenSweep {
+    pub(super) fn due(&self, cluster: ClusterView<'_>) -> Option<Instant> {
+        (!cluster.image.delegation_tokens().is_empty()).then_some(self.at)
+    }
+
+    pub(super) fn remove_expired(
+        &mut self,
+        cluster: ClusterView<'_>,
+        now: Now,
+    ) -> Vec<MetadataRecord> {
+        if self.due(cluster).is_none_or(|due| now.monotonic < due) {
+            return Vec::new();
+        }
+        let interval = cluster.token_setting("delegation.token.expiry.check.interval.ms");
+        let interval = Duration::from_millis(interval.unsigned_abs());
+        self.at = now.monotonic.after(interval);
+        let tokens = cluster.image.delegation_tokens().values();
+        let expired = tokens.filter(|token| token.is_expired(now.wall));
+        expired.map(|token| removal(&token.id)).collect()
     }
 }
 

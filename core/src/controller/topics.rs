@@ -14,12 +14,15 @@ use ottla_wire::messages::{
 use ottla_wire::metadata::{ConfigRecord, MetadataRecord, RemoveTopicRecord, TopicRecord};
 use ottla_wire::{ErrorCode, Str, Uuid};
 
-use super::names::{has_collision_chars, validate_topic_name};
 use super::partitions::manual_assignment;
 use super::placement::{new_partition, place};
 use super::random::Seed;
 use super::request::{ApiError, Response};
-use super::{Controller, Decision, RequestError, check_count};
+use super::{
+    ClusterView,
+    names::{has_collision_chars, validate_topic_name},
+};
+use super::{Decision, RequestError, check_count};
 use crate::config::{Entries, TOPIC_KEYS, Update};
 use crate::metadata::{PartitionImage, ResourceType};
 
@@ -32,7 +35,7 @@ struct NewTopic {
     result: CreatableTopicResult,
 }
 
-impl Controller {
+impl ClusterView<'_> {
     pub(super) fn create_topics(
         &self,
         request: &CreateTopicsRequest,
@@ -238,10 +241,10 @@ impl Controller {
                 format!("Unable to replicate the partition {factor} time(s): {why}"),
             )
         };
-        let placed = place(&self.image, count, factor, seed).map_err(|why| reject(&why))?;
+        let placed = place(self.image, count, factor, seed).map_err(|why| reject(&why))?;
         let no_active_broker = "All brokers are currently fenced or in controlled shutdown.";
         let partition =
-            |r: &Vec<i32>| new_partition(&self.image, r).ok_or_else(|| reject(no_active_broker));
+            |r: &Vec<i32>| new_partition(self.image, r).ok_or_else(|| reject(no_active_broker));
         placed.iter().map(partition).collect()
     }
 
@@ -269,7 +272,7 @@ impl Controller {
                     format!("Found multiple manual partition assignments for partition {index}");
                 return reject(ErrorCode::InvalidReplicaAssignment, &why);
             }
-            let partition = manual_assignment(&self.image, replicas, factor, index)?;
+            let partition = manual_assignment(self.image, replicas, factor, index)?;
             factor = Some(replicas.len());
             partitions.insert(index, partition);
         }
@@ -283,13 +286,6 @@ impl Controller {
             return reject(ErrorCode::InvalidReplicaAssignment, why);
         }
         Ok(partitions.into_values().collect())
-    }
-
-    pub(super) fn broker_number(&self, key: &str) -> i64 {
-        self.with_layers(|layers| match layers.broker_value(key) {
-            Some(crate::config::Value::Integer(number)) => number,
-            _ => 1,
-        })
     }
 
     /// The effective configuration of a topic with these overrides, for the CreateTopics response

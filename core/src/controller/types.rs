@@ -19,7 +19,7 @@ pub struct ControllerSettings {
     /// Whether this is a single-node cluster, whose broker sends no heartbeats.
     pub is_alone: bool,
     /// The properties file with its overrides, which supplies topic defaults.
-    #[serde(serialize_with = "crate::redact::properties")]
+    #[serde(serialize_with = "crate::metadata::redact::properties")]
     pub file: Entries,
     /// `metadata.log.max.record.bytes.between.snapshots`.
     pub max_bytes_between_snapshots: u64,
@@ -35,7 +35,7 @@ pub enum Input {
         /// The record's offset. For a snapshot record, the last offset in the snapshot.
         offset: i64,
         /// The decoded record.
-        #[serde(with = "crate::redact::record")]
+        #[serde(with = "crate::metadata::redact::record")]
         record: MetadataRecord,
     },
     /// This node has become quorum leader, and its whole log has been replayed.
@@ -45,7 +45,7 @@ pub enum Input {
         /// The offset that the next record gets.
         log_end: i64,
         /// The records of `bootstrap.checkpoint`, for a log that has no metadata yet.
-        #[serde(with = "crate::redact::records")]
+        #[serde(with = "crate::metadata::redact::records")]
         bootstrap: Vec<MetadataRecord>,
     },
     /// A request from a client, a broker or the local node.
@@ -106,7 +106,7 @@ pub enum Output {
         /// The offset that the first one must get.
         base_offset: i64,
         /// The records, already applied to the controller's image.
-        #[serde(with = "crate::redact::records")]
+        #[serde(with = "crate::metadata::redact::records")]
         records: Arc<[MetadataRecord]>,
     },
     /// These records are committed. Replay them onto the published image, and act on the changes.
@@ -114,7 +114,7 @@ pub enum Output {
         /// The offset of the last one.
         last_offset: i64,
         /// The records of one [`Output::Append`].
-        #[serde(with = "crate::redact::records")]
+        #[serde(with = "crate::metadata::redact::records")]
         records: Arc<[MetadataRecord]>,
     },
     /// Send a response. The state that it reports is committed, and the request's own changes have

@@ -3,20 +3,12 @@
 use core::ops::RangeInclusive;
 
 use super::{Segment, cleaner::CompactionConfig};
+pub use crate::batch::TimestampType;
 use crate::{
+    batch::Rules,
     limits,
     time::{Duration, Timestamp},
 };
-
-/// `message.timestamp.type`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum TimestampType {
-    /// The timestamp set by the producer.
-    #[default]
-    CreateTime,
-    /// The time at which the leader appended it.
-    LogAppendTime,
-}
 
 /// A log's settings, with Kafka's names and defaults. They may change while the log is open
 /// ([`super::Log::set_config`]); a change applies from the next append or timer.
@@ -54,6 +46,23 @@ pub struct LogConfig {
     pub snapshot_interval_bytes: u64,
     /// `producer.id.expiration.ms`: how long an idle producer is remembered.
     pub producer_id_expiration: Duration,
+}
+
+impl Rules {
+    /// The rules of a topic that keeps the producer's codec, for the latest version of Produce.
+    #[must_use]
+    pub fn new(config: &LogConfig, now: Timestamp) -> Self {
+        let max_message_bytes = config.max_message_bytes as usize;
+        Self {
+            max_message_bytes,
+            decompressed_bytes_max: limits::BATCH_DECOMPRESSED_BYTES_MAX.max(max_message_bytes),
+            requires_keys: config.compact,
+            timestamp_type: config.timestamp_type,
+            allowed_timestamps: config.allowed_timestamps(now),
+            compression: None,
+            produce_version: i16::MAX,
+        }
+    }
 }
 
 impl Default for LogConfig {

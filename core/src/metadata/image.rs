@@ -101,7 +101,7 @@ pub struct MetadataImage {
     pub(super) topic_names: BTreeMap<Uuid, Str>,
     pub(super) brokers: BTreeMap<i32, BrokerRegistration>,
     pub(super) controllers: BTreeMap<i32, RegisterControllerRecord>,
-    #[serde(serialize_with = "crate::redact::configs")]
+    #[serde(serialize_with = "crate::metadata::redact::configs")]
     pub(super) configs: BTreeMap<ConfigResource, ConfigMap>,
     pub(super) features: BTreeMap<Str, i16>,
     pub(super) next_producer_id: Option<(i32, i64, i64)>,

@@ -9,7 +9,6 @@
 //! [`MetadataImage::to_records`] returns the shortest list of records that reproduces the image,
 //! which is the content of a snapshot (KIP-630).
 
-mod acls;
 mod brokers;
 mod delta;
 pub mod features;
@@ -19,17 +18,18 @@ pub mod incarnation;
 mod lost_from;
 mod partition_config;
 pub mod reconcile;
+pub(crate) mod redact;
 mod replay;
 mod security;
 mod snapshot;
 pub mod throttles;
+pub(crate) mod tiering;
 mod topics;
 mod transaction;
 
 #[cfg(test)]
 mod tests;
 
-pub use acls::Acls;
 pub use brokers::{BrokerRegistration, Endpoint, SupportedVersions};
 pub use delta::{MetadataDelta, TopicChange};
 pub use image::{ConfigMap, ConfigResource, MetadataImage, ResourceType};
@@ -41,3 +41,5 @@ pub use snapshot::record_version;
 pub(crate) use topics::unclean_election_field;
 pub use topics::{PartitionImage, TopicImage};
 pub use transaction::TransactionBuffer;
+
+pub use crate::security::acl_index::Acls;

@@ -83,11 +83,11 @@ pub struct Undo(Option<Box<UndoStep>>);
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum UndoStep {
     RemoveTopic(Uuid),
-    #[serde(serialize_with = "crate::redact::deleted_topic")]
+    #[serde(serialize_with = "crate::metadata::redact::deleted_topic")]
     RestoreTopic(TopicImage, Option<ConfigMap>),
     Partitions(Uuid, Vec<(i32, Option<PartitionImage>)>),
     ManyTopics(Vec<UndoStep>),
-    #[serde(serialize_with = "crate::redact::config")]
+    #[serde(serialize_with = "crate::metadata::redact::config")]
     Config(ConfigResource, String, Option<String>),
     Broker(i32, Option<BrokerRegistration>),
     Controller(i32, Option<RegisterControllerRecord>),

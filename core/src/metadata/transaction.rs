@@ -18,7 +18,7 @@ pub struct TransactionBuffer {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct OpenTransaction {
     start: i64,
-    #[serde(with = "crate::redact::records")]
+    #[serde(with = "crate::metadata::redact::records")]
     records: Vec<MetadataRecord>,
 }
 

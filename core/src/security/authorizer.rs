@@ -9,11 +9,9 @@ use core::fmt;
 use super::{
     Caller,
     acl::{Acl, Operation, PatternType, Permission, ResourceType, WILDCARD, WILDCARD_PRINCIPAL},
+    acl_index::Acls,
 };
-use crate::{
-    limits::{CACHED_TOPIC_GRANTS_MAX, TOPIC_NAME_LENGTH_MAX},
-    metadata::Acls,
-};
+use crate::limits::{CACHED_TOPIC_GRANTS_MAX, TOPIC_NAME_LENGTH_MAX};
 
 /// The rule that allows or denies an operation. The first row that applies decides:
 ///

@@ -11,6 +11,7 @@
 //! [`crate::quota`], and TLS is in `ottla-io`.
 
 pub mod acl;
+pub(crate) mod acl_index;
 mod authorizer;
 #[doc(hidden)]
 pub mod certificates;

@@ -9,7 +9,7 @@ use ottla_wire::{
 use proptest::prelude::*;
 
 use super::*;
-use crate::limits::RECORD_ERRORS_MAX;
+use crate::{limits::RECORD_ERRORS_MAX, log::LogConfig};
 
 const NOW: i64 = 1_700_000_000_000;
 
@@ -89,7 +89,8 @@ fn a_wrong_max_timestamp_or_timestamp_type_changes_only_the_header() {
     for codec in Compression::ALL {
         let (right, records) = (header(codec, 3), records(&[-900, 0, -800]));
         let flagged = BatchHeader {
-            attributes: (right.attributes).with_timestamp_type(TimestampType::LogAppendTime),
+            attributes: (right.attributes)
+                .with_timestamp_type(records::TimestampType::LogAppendTime),
             ..right
         };
         let claims = [NOW - 800, -1, i64::MAX].map(|max_timestamp| BatchHeader {
@@ -101,7 +102,7 @@ fn a_wrong_max_timestamp_or_timestamp_type_changes_only_the_header() {
             assert_eq!(stored(&sent, &rules()), batch_with(right, &records));
         }
         let mut append_time = rules();
-        append_time.timestamp_type = log::TimestampType::LogAppendTime;
+        append_time.timestamp_type = TimestampType::LogAppendTime;
         let rejected = run(&batch_with(flagged, &records), &append_time).unwrap_err();
         assert_eq!(rejected.code(), ErrorCode::InvalidTimestamp);
     }

@@ -11,13 +11,13 @@ use alloc::vec::Vec;
 
 use ottla_wire::metadata::MetadataRecord;
 
-use super::{Controller, REMOTE_STORAGE, config_record, resource_configs};
+use super::{ClusterView, REMOTE_STORAGE, config_record, resource_configs};
 use crate::config::{
     self, Entries, Layers, Update, Valid, Value, connections::valid_overrides, rules::RULES,
 };
 use crate::metadata::{ConfigResource, ResourceType};
 
-impl Controller {
+impl ClusterView<'_> {
     pub(in crate::controller) fn repair_configs(&self) -> Vec<MetadataRecord> {
         let mut repaired: BTreeMap<&ConfigResource, Entries> = self
             .image

@@ -21,10 +21,13 @@ use serde::{Deserialize, Serialize};
 use self::choice::{Candidate, Knowledge};
 pub use self::report::{LogReport, LogReports, LogSummary, log_reports_field};
 use super::{
-    Controller, Decision, Response,
+    Decision, Elector, Response,
     leadership::{Comparison, Election, Target},
 };
-use crate::{metadata::PartitionImage, time::Instant};
+use crate::{
+    metadata::{MetadataImage, PartitionImage},
+    time::Instant,
+};
 
 /// A broker that left the ISR early still takes part in the comparison if it returns within this
 /// many session timeouts. After a power loss, machines take different times to start.
@@ -34,7 +37,7 @@ const RETURN_WITHIN_SESSIONS: u32 = 2;
 pub(crate) struct Recovery {
     activated_at: Instant,
     /// The time of the current step.
-    pub(super) now: Instant,
+    now: Instant,
     /// By broker id, for the brokers that have contacted this controller. `None` if the broker
     /// cannot report.
     reports: BTreeMap<i32, Option<LogReports>>,
@@ -51,41 +54,56 @@ impl Recovery {
             ..Self::default()
         }
     }
-}
 
-impl Controller {
+    pub(super) const fn advance(&mut self, now: Instant) {
+        self.now = now;
+    }
+
+    pub(super) const fn now(&self) -> Instant {
+        self.now
+    }
+
     /// Replaces a broker's reports with those of its registration or heartbeat.
-    pub(super) fn on_log_reports(&mut self, id: i32, fields: &[RawTaggedField]) {
+    pub(super) fn on_log_reports(
+        &mut self,
+        image: &MetadataImage,
+        id: i32,
+        fields: &[RawTaggedField],
+    ) {
         let is_current = |(key, report): &((Uuid, i32), LogReport)| {
-            let partition = self.image.partition_by_id(key.0, key.1);
+            let partition = image.partition_by_id(key.0, key.1);
             partition.is_some_and(|it| it.has_replica(id) && it.leader_epoch == report.leader_epoch)
         };
         let reports = report::decode(fields).map(|all| all.filter(is_current).collect());
-        self.recovery.reports.insert(id, reports);
+        self.reports.insert(id, reports);
     }
 
     /// Whether the broker is known to be Apache Kafka or an earlier release.
     pub(super) fn cannot_report(&self, id: i32) -> bool {
-        matches!(self.recovery.reports.get(&id), Some(None))
+        matches!(self.reports.get(&id), Some(None))
     }
 
     /// A heartbeat shows that a leader is running, and may commit records without former members.
-    pub(super) fn on_leader_alive(&mut self, id: i32) {
+    pub(super) fn on_leader_alive(&mut self, image: &MetadataImage, id: i32) {
         let is_kept = |key: (Uuid, i32)| {
-            self.image
+            image
                 .partition_by_id(key.0, key.1)
                 .is_some_and(|it| it.leader != id)
         };
-        self.recovery.complete.retain(|key, _| is_kept(*key));
+        self.complete.retain(|key, _| is_kept(*key));
     }
 
     /// Called before a record is applied to the image.
-    pub(super) fn track_complete_replicas(&mut self, record: &MetadataRecord) {
+    pub(super) fn track_complete_replicas(
+        &mut self,
+        image: &MetadataImage,
+        record: &MetadataRecord,
+    ) {
         let MetadataRecord::PartitionChange(change) = record else {
             return;
         };
         let key = (change.topic_id, change.partition_id);
-        let Some(before) = self.image.partition_by_id(key.0, key.1) else {
+        let Some(before) = image.partition_by_id(key.0, key.1) else {
             return;
         };
         let (isr, elr) = (&before.isr, &before.eligible_leader_replicas);
@@ -93,18 +111,20 @@ impl Controller {
             (after.as_ref()).is_some_and(|after| before.iter().any(|id| !after.contains(id)))
         };
         if before.is_requested_unclean_election(change) {
-            self.recovery.complete.remove(&key);
+            self.complete.remove(&key);
         } else if shrinks(&change.isr, isr) || shrinks(&change.eligible_leader_replicas, elr) {
-            let complete = self.recovery.complete.entry(key).or_default();
+            let complete = self.complete.entry(key).or_default();
             complete.extend(isr.iter().chain(elr));
         }
     }
+}
 
+impl Elector<'_> {
     /// The elections that the reports of this broker allow.
     pub(super) fn recover_partitions(&self, id: i32) -> Vec<MetadataRecord> {
         let reports = self.recovery.reports.get(&id).into_iter().flatten();
         let elect = |&(topic_id, index): &(Uuid, i32)| {
-            let topic = self.image.topic_by_id(topic_id)?;
+            let topic = self.cluster.image.topic_by_id(topic_id)?;
             let partition = topic.partition(index).filter(|it| it.leader().is_none())?;
             self.change_partition(topic, index, Target::of(partition), |id| self.is_active(id))
         };
@@ -157,13 +177,13 @@ impl Controller {
         partition: &PartitionImage,
         is_lost: bool,
     ) -> Knowledge<'_> {
-        if self.image.broker(id).is_none() {
+        if self.cluster.image.broker(id).is_none() {
             return Knowledge::NoLog;
         }
         let (now, reports) = (self.recovery.now, self.recovery.reports.get(&id));
         let report = reports.and_then(|reports| reports.as_ref()?.get(&key));
         let report = report.filter(|it| it.leader_epoch == partition.leader_epoch);
-        let session_end = self.session_end(id).unwrap_or(self.recovery.activated_at);
+        let session_end = self.sessions.end(id).unwrap_or(self.recovery.activated_at);
         match (report.map(|it| &it.log), reports) {
             (Some(Some(log)), _) if *log == LogSummary::UNREADABLE => Knowledge::Unreadable,
             // An empty log in the lost directory is on a new disk.
@@ -171,7 +191,9 @@ impl Controller {
             (Some(_), _) => Knowledge::NoLog,
             (None, Some(Some(_))) if now < session_end => Knowledge::Pending,
             (None, Some(None)) if now < session_end => Knowledge::Silent,
-            _ if now.since(session_end) < self.session_timeout() * RETURN_WITHIN_SESSIONS => {
+            _ if now.since(session_end)
+                < self.cluster.session_timeout() * RETURN_WITHIN_SESSIONS =>
+            {
                 Knowledge::RecentlyAway
             }
             _ => Knowledge::Away,
@@ -181,7 +203,7 @@ impl Controller {
     /// Leaves partitions of a standalone node without a leader until an unclean election.
     pub(super) fn take_offline(&self, broker_id: i32, partitions: &[(Str, i32)]) -> Decision {
         let change = |(name, index): &(Str, i32)| {
-            let topic = self.image.topic(name)?;
+            let topic = self.cluster.image.topic(name)?;
             let partition = topic
                 .partition(*index)
                 .filter(|it| it.leader == broker_id)?;

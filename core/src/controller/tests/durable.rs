@@ -212,9 +212,9 @@ fn a_snapshot_is_due_after_the_configured_bytes() {
     let mut fixture = Fixture::leading();
     fixture.controller.settings.max_bytes_between_snapshots = 1000;
     let mut out = Vec::new();
-    let last_offset = fixture.controller.committed;
+    let last_offset = fixture.controller.writer.committed();
     let committed = |bytes| Input::Committed { last_offset, bytes };
-    fixture.controller.bytes_since_snapshot = 0;
+    fixture.controller.snapshots = Default::default();
     fixture
         .controller
         .step(Now::default(), committed(999), &mut out)

@@ -215,9 +215,9 @@ fn uncommitted_changes_are_reverted_with_the_leadership() {
         "producer_byte_rate",
         1.0,
     )));
-    assert_ne!(fixture.controller.image, fixture.published);
+    assert_ne!(*fixture.controller.image(), fixture.published);
     fixture.step(Input::AppendFailed);
-    assert_eq!(fixture.controller.image, fixture.published);
+    assert_eq!(*fixture.controller.image(), fixture.published);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use core::ops::Bound;
 use ottla_wire::{Str, Uuid, metadata::AccessControlEntryRecord};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::security::acl::{Acl, Operation, PatternType, Permission, ResourceType, WILDCARD};
+use super::acl::{Acl, Operation, PatternType, Permission, ResourceType, WILDCARD};
 
 /// The ACLs of one resource pattern, in order, and so grouped by principal. Never empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

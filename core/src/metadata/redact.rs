@@ -15,11 +15,14 @@ use ottla_wire::{
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
+use super::{ConfigResource, ResourceType, TopicImage};
 use crate::{
-    config::{Entries, Key, can_be_secret, dynamic_broker_key, topic_key},
-    controller::{CLIENT_METRICS_KEYS, GROUP_KEYS},
+    config::{
+        Entries, Key, can_be_secret, dynamic_broker_key,
+        resource_keys::{CLIENT_METRICS_KEYS, GROUP_KEYS},
+        topic_key,
+    },
     log::remote::ledger,
-    metadata::{ConfigResource, ResourceType, TopicImage},
 };
 
 const HIDDEN: &str = "[hidden]";

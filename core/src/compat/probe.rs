@@ -1,0 +1,3 @@
+//! Former paths in `probe`.
+
+pub use crate::machines::MACHINES;
