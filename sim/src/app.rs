@@ -32,54 +32,25 @@
 //! `RUSTFLAGS="--cfg madsim"` and the `world` feature.
 
 mod command;
-mod marks;
 
 use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
-use futures_util::future::{BoxFuture, FutureExt};
-use tokio::sync::watch;
+use futures_util::future::FutureExt;
 
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::app::*;
 use crate::{
     check::Violation,
-    run,
+    run::{self, application::Main},
     scenario::{Chaos, Cluster, Expect, Fault, Parameters, Scenario, Span, Topic, Workload},
 };
-pub use crate::{io::SimIo, run::Outcome, scenario::FaultKind};
+pub use crate::{
+    coverage_mark::CoverageMark,
+    io::SimIo,
+    run::{Outcome, application::ProcessContext},
+    scenario::FaultKind,
+};
 pub use command::main;
-pub use marks::CoverageMark;
-
-/// The entry point of an application process.
-pub(crate) type Main = Arc<dyn Fn(ProcessContext) -> BoxFuture<'static, ()> + Send + Sync>;
-
-/// The time that processes get to finish their work after faults stop.
-const DRAIN_TIME: Duration = Duration::from_secs(60);
-
-/// The environment of an application process.
-#[derive(Debug)]
-pub struct ProcessContext {
-    /// Clock, disk, network, tasks and randomness.
-    pub io: SimIo,
-    /// The value for a client's `bootstrap.servers`.
-    pub bootstrap: String,
-    pub(crate) draining: watch::Receiver<bool>,
-    pub(crate) over: watch::Receiver<bool>,
-}
-
-impl ProcessContext {
-    /// Whether faults have stopped. The process should finish pending work and start nothing new.
-    #[must_use]
-    pub fn is_draining(&self) -> bool {
-        *self.draining.borrow()
-    }
-
-    /// Whether the process must exit now. It may also exit earlier.
-    #[must_use]
-    pub fn should_stop(&self) -> bool {
-        *self.over.borrow()
-    }
-}
 
 /// Builds a run from a broker, topics, processes and faults.
 pub struct Simulation {
@@ -219,9 +190,5 @@ impl Simulation {
         }
         outcome.own_marks = self.marks;
         outcome
-    }
-
-    pub(crate) const fn drain_time() -> Duration {
-        DRAIN_TIME
     }
 }

@@ -18,7 +18,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
 pub use self::{
@@ -198,6 +198,7 @@ const INITIAL_CAPACITY: usize = 1 << 17;
 /// Records every event of a run. Clones share one recording.
 #[derive(Clone)]
 pub struct Recorder {
+    subscriber: Arc<OnceLock<Subscriber>>,
     clock: SimClock,
     state: Arc<Mutex<Recording>>,
 }
@@ -218,6 +219,8 @@ pub struct Recording {
     invariants: BTreeMap<String, &'static str>,
 }
 
+type Subscriber = fn(NodeId, &EventKind);
+
 impl Recorder {
     /// Creates a recorder. With `keep_all`, it retains every event for a timeline.
     #[must_use]
@@ -230,6 +233,7 @@ impl Recorder {
             ..Recording::default()
         };
         Self {
+            subscriber: Arc::default(),
             clock,
             state: Arc::new(Mutex::new(recording)),
         }
@@ -251,9 +255,16 @@ impl Recorder {
         Caused::new(CauseId(cause), future)
     }
 
+    /// Shows each later event to `subscriber` before it is recorded. Only the first call counts.
+    pub(crate) fn subscribe(&self, subscriber: Subscriber) {
+        self.subscriber.get_or_init(|| subscriber);
+    }
+
     /// Records an event at the current virtual time.
     pub fn record(&self, node: NodeId, what: EventKind) {
-        crate::probes::on_recorded(node, &what);
+        if let Some(subscriber) = self.subscriber.get() {
+            subscriber(node, &what);
+        }
         let event = Event {
             at: self.clock.now(),
             node,

@@ -30,6 +30,8 @@ mod compat;
 #[cfg(madsim)]
 pub mod counts;
 #[cfg(madsim)]
+mod coverage_mark;
+#[cfg(madsim)]
 mod cpu_time;
 #[cfg(madsim)]
 pub mod disk;
@@ -61,6 +63,8 @@ pub mod run;
 pub mod scenario;
 #[cfg(madsim)]
 pub mod server;
+#[cfg(madsim)]
+mod settings;
 #[cfg(madsim)]
 pub mod shrink;
 #[cfg(madsim)]

@@ -9,6 +9,7 @@
 //!
 //! The checkers then examine the recorded events.
 
+pub(crate) mod application;
 mod clients;
 mod compaction;
 mod convergence;
@@ -34,12 +35,13 @@ use std::{
 use madsim::runtime::Runtime;
 use ottla_core::marks;
 
+use self::application::Main;
 pub use self::harness::Harness;
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::run::*;
 use crate::{
-    app::{CoverageMark, Main},
     check::{self, History, Violation},
+    coverage_mark::CoverageMark,
     event::{EventKind, NodeId, Recorder, Recording, WorkloadEvent},
     ground_truth::check_recordings,
     hash::EventHash,
@@ -175,7 +177,9 @@ fn run_on_this_thread(
     };
     // The replayed machines would repeat their log lines.
     let _silent = log_capture::silence();
-    outcome.violations.extend(check_recordings(&recordings));
+    if let Some((invariant, detail)) = check_recordings(&recordings) {
+        outcome.violations.push(Violation::new(invariant, detail));
+    }
     outcome
 }
 

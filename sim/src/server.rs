@@ -24,18 +24,16 @@ use ottla_wire::Uuid;
 use tokio::sync::Mutex as AsyncMutex;
 
 use self::observer::{ClusterObserver, ObservedNode};
+pub use crate::settings::{PORT, check_settings};
 use crate::{
     event::{EventKind, WorkloadEvent},
-    ground_truth::{DELIVERY_LIMIT, RecordingFile},
+    ground_truth::{self, RecordingFile},
     io::SimIo,
-    probes,
     scenario::{Cluster, Member},
-    workload::groups::sharer,
+    settings::{base_settings, pairs},
     world::{Node, World},
 };
 
-/// The port of every broker's client listener.
-pub const PORT: u16 = 9092;
 /// The replica selector that directs consumers to a replica in their rack.
 const RACK_AWARE_SELECTOR: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
 /// The port of the controller listener in a multi-node cluster.
@@ -43,60 +41,6 @@ const CONTROLLER_PORT: u16 = 9093;
 
 /// A simulated node has a flight recorder only if its scenario sets this key.
 const RECORDER_KEY: &str = "ottla.recorder.bytes";
-
-/// The base configuration of every simulated broker. A scenario can override it.
-fn settings(address: &str) -> BTreeMap<String, String> {
-    let listener = format!("PLAINTEXT://{address}:{PORT}");
-    let settings = [
-        ("listeners", listener.as_str()),
-        ("advertised.listeners", listener.as_str()),
-        ("log.dirs", "/data"),
-        ("num.partitions", "1"),
-        ("offsets.topic.num.partitions", "3"),
-        ("transaction.state.log.num.partitions", "2"),
-        (
-            "transaction.abort.timed.out.transaction.cleanup.interval.ms",
-            "500",
-        ),
-        ("group.initial.rebalance.delay.ms", "100"),
-        ("group.min.session.timeout.ms", "1000"),
-    ];
-    let settings = settings.map(|(key, value)| (key.to_owned(), value.to_owned()));
-    settings.into_iter().chain(group_settings()).collect()
-}
-
-/// Lets consumer, share and streams groups change many times within a run.
-fn group_settings() -> Vec<(String, String)> {
-    let lock_duration = sharer::LOCK_DURATION.as_millis() as i64;
-    let mut settings = vec![
-        ("share.coordinator.state.topic.num.partitions".to_owned(), 2),
-        (
-            "group.share.delivery.count.limit".to_owned(),
-            DELIVERY_LIMIT.into(),
-        ),
-        (
-            "group.share.min.record.lock.duration.ms".to_owned(),
-            lock_duration,
-        ),
-        (
-            "group.share.record.lock.duration.ms".to_owned(),
-            lock_duration,
-        ),
-        ("group.share.partition.max.record.locks".to_owned(), 100),
-        ("group.streams.num.standby.replicas".to_owned(), 1),
-        ("group.streams.initial.rebalance.delay.ms".to_owned(), 100),
-    ];
-    for kind in ["consumer", "share", "streams"] {
-        for (key, millis) in [("session.timeout.ms", 3000), ("heartbeat.interval.ms", 300)] {
-            settings
-                .extend(["", "min."].map(|bound| (format!("group.{kind}.{bound}{key}"), millis)));
-        }
-    }
-    settings
-        .into_iter()
-        .map(|(key, value)| (key, value.to_string()))
-        .collect()
-}
 
 /// A cluster member with its node id and simulated machine.
 struct ClusterNode {
@@ -184,21 +128,6 @@ impl ClusterNode {
     }
 }
 
-fn pairs(settings: &BTreeMap<String, String>) -> Vec<String> {
-    let pairs = settings.iter().map(|(key, value)| format!("{key}={value}"));
-    pairs.collect()
-}
-
-/// Validates a broker configuration, and returns the broker's error message if it is invalid.
-pub fn check_settings(config: &BTreeMap<String, String>) -> Result<(), String> {
-    let mut all = settings("10.0.0.1");
-    all.extend(config.clone());
-    match BrokerConfig::single_node(&pairs(&all)) {
-        Ok(_) => Ok(()),
-        Err(error) => Err(error.to_string()),
-    }
-}
-
 /// The idle time after which a fetch session can be evicted. Runs are too short for Kafka's two
 /// minutes.
 const FETCH_SESSION_IDLE_MIN: Duration = Duration::from_secs(1);
@@ -269,7 +198,7 @@ impl Server {
         let voters: Vec<String> = controllers.map(ClusterNode::controller).collect();
         let observer = (nodes.len() > 1).then(ClusterObserver::default);
         let server = |entry: &ClusterNode| {
-            let mut overrides = settings(&entry.node.address().to_string());
+            let mut overrides = base_settings(&entry.node.address().to_string());
             if nodes.len() > 1 {
                 overrides.extend(entry.settings(cluster, &voters));
             }
@@ -395,7 +324,7 @@ impl Server {
                     this.check_exit_reason(reason);
                 }
                 if let Some(running) = &running {
-                    probes::ground_truth(|it| it.on_started(this.node.id(), running.broker()));
+                    ground_truth::with(|it| it.on_started(this.node.id(), running.broker()));
                 }
                 let failed = running.as_ref().map(RunningBroker::failed);
                 this.record_truncations();

@@ -132,7 +132,7 @@ impl Bucket {
                 .history
                 .push((self.clock.now(), name.to_owned(), contents.is_some()));
             objects.extend(contents.map(|it| (name.to_owned(), it)));
-            probes::ground_truth(|it| it.on_manifest_restored(name));
+            probes::observer(|it| it.on_manifest_restored(name));
         }
     }
 
@@ -218,7 +218,7 @@ impl Bucket {
             self.state()
                 .history
                 .push((self.clock.now(), name.clone(), event != "delete"));
-            probes::ground_truth(|it| {
+            probes::observer(|it| {
                 it.on_object_changed(&self.objects, &name, (node, self.clock.now()))
             });
         }

@@ -11,10 +11,10 @@ use ottla_core::time::Instant;
 use crate::{
     loader::FILES,
     marks, migration,
-    setting::UTC_OFFSET_MS,
-    store::StoreState,
+    setting::{LOADERS, PARTITIONS, TOPIC, UTC_OFFSET_MS},
+    store::{StoreState, layout::is_data_file},
     table,
-    world::{History, LOADERS, PARTITIONS, TOPIC, World},
+    world::{History, World},
 };
 
 /// A parsed line of a data file.
@@ -76,12 +76,6 @@ pub(crate) fn check(world: &World) -> Result<(), String> {
         true => table::check(&stored),
         false => Ok(()),
     }
-}
-
-/// Whether table readers treat a file as data of the topic.
-pub(crate) fn is_data_file(name: &str) -> bool {
-    let mut parts = name.split('/');
-    parts.next() == Some(TOPIC) && !parts.any(|part| part.starts_with('_'))
 }
 
 impl Checker<'_> {

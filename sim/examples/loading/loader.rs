@@ -21,14 +21,12 @@ use ottla_sim::app::{ProcessContext, SimIo};
 
 use crate::{
     marks, migration,
-    setting::Setting,
+    setting::{LOADERS, PARTITIONS, STORE_TIMEOUT, Setting, TOPIC},
     store::RemoteStore,
     table::LAKE,
-    world::{History, LOADERS, PARTITIONS, TOPIC, World, client},
+    world::{History, World, client},
 };
 
-/// The timeout of one store operation.
-pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The retry timeout of a bounded load.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between table commits in follow mode.

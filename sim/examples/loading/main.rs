@@ -18,6 +18,8 @@ mod producer;
 #[cfg(madsim)]
 mod setting;
 #[cfg(madsim)]
+mod simulation;
+#[cfg(madsim)]
 mod store;
 #[cfg(madsim)]
 mod table;
@@ -26,7 +28,7 @@ mod world;
 
 #[cfg(madsim)]
 fn main() -> std::process::ExitCode {
-    ottla_sim::app::main(world::simulation)
+    ottla_sim::app::main(simulation::simulation)
 }
 
 #[cfg(not(madsim))]

@@ -12,13 +12,15 @@ use ottla_io::{Clock, Random};
 use ottla_sim::app::ProcessContext;
 
 use crate::{
-    loader::STORE_TIMEOUT,
     marks,
-    store::StoreState,
-    world::{TOPIC, World, client},
+    setting::{STORE_TIMEOUT, TOPIC},
+    store::{
+        StoreState,
+        layout::{SETTINGS, contents, is_format_1},
+    },
+    world::{World, client},
 };
 
-const SETTINGS: &str = "_ottla/load";
 const COLUMNS: [&str; 2] = ["a", "a b"];
 /// The columns that a version 1 loader adds while it runs alongside the others.
 const LATE_COLUMNS: &str = "a b c";
@@ -87,16 +89,6 @@ pub(crate) async fn before_load(at: &ProcessContext, world: &World, store: &impl
         let now = at.io.now().monotonic;
         world.backend.insert(name, LATE_COLUMNS.into(), now);
     }
-}
-
-fn contents<'a>(stored: &'a StoreState, name: &str) -> Option<&'a [u8]> {
-    let file = stored.files.get(&format!("{TOPIC}/{name}"))?;
-    Some(&file.contents)
-}
-
-/// Whether a version 1 loader would accept the directory.
-pub(crate) fn is_format_1(stored: &StoreState) -> bool {
-    contents(stored, SETTINGS).is_some_and(|text| text.starts_with(b"ottla-load 1\n"))
 }
 
 /// Checks that the migration is complete and has lost nothing.

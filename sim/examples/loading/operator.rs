@@ -11,7 +11,8 @@ use ottla_sim::{
 
 use crate::{
     marks,
-    world::{PARTITIONS, TOPIC, World, client},
+    setting::{PARTITIONS, TOPIC},
+    world::{World, client},
 };
 
 /// Long enough for a group to start, and short compared with the one-minute metadata refresh.

@@ -9,7 +9,10 @@ use ottla_client::{
 use ottla_io::{Clock, Random};
 use ottla_sim::app::ProcessContext;
 
-use crate::world::{TOPIC, World, client};
+use crate::{
+    setting::TOPIC,
+    world::{World, client},
+};
 
 /// A run with fewer records proves nothing.
 const RECORDS_MIN: usize = 10;

@@ -5,7 +5,15 @@ use std::time::Duration;
 use ottla_client::load::Layout;
 use ottla_sim::{app::FaultKind, random::SimRandom};
 
-use crate::world::LOADERS;
+pub(crate) const TOPIC: &str = "views";
+
+/// The topic's initial and maximum partition count.
+pub(crate) const PARTITIONS: [i32; 2] = [2, 4];
+
+pub(crate) const LOADERS: [&str; 3] = ["loader1", "loader2", "loader3"];
+
+/// The timeout of one store operation.
+pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The UTC offset of the hourly directories.
 pub(crate) const UTC_OFFSET_MS: i64 = 90 * 60_000;

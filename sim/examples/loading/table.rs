@@ -6,8 +6,8 @@ use ottla_client::load::Decision;
 use serde_json::Value;
 
 use crate::{
+    setting::{PARTITIONS, TOPIC},
     store::StoreState,
-    world::{PARTITIONS, TOPIC},
 };
 
 /// The store's root URL in table metadata.

@@ -1,4 +1,4 @@
-//! Builds the simulation for a seed, and holds the state that outlives its processes.
+//! The state that outlives the processes of a run.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,24 +8,11 @@ use std::{
 
 use ottla_client::ClientConfig;
 use ottla_core::time::Instant;
-use ottla_sim::app::{Outcome, Simulation};
 
 use crate::{
-    checker::check,
-    loader::load,
-    marks,
-    operator::operate,
-    producer::write,
-    setting::{LoaderFault, Setting},
+    setting::Setting,
     store::{Backend, LATE_MAX},
 };
-
-pub(crate) const TOPIC: &str = "views";
-
-/// The topic's initial and maximum partition count.
-pub(crate) const PARTITIONS: [i32; 2] = [2, 4];
-
-pub(crate) const LOADERS: [&str; 3] = ["loader1", "loader2", "loader3"];
 
 /// How long store faults continue after the last record.
 const FAULT_TAIL: Duration = Duration::from_secs(3);
@@ -58,6 +45,14 @@ pub(crate) struct History {
 }
 
 impl World {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self {
+            setting: Arc::new(Setting::generate(seed)),
+            backend: Backend::default(),
+            history: Arc::default(),
+        }
+    }
+
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -73,37 +68,6 @@ impl World {
         let written = self.history().written;
         written.is_some_and(|written| started > written.after(FAULT_TAIL + LATE_MAX))
     }
-}
-
-pub(crate) fn simulation(seed: u64) -> Outcome {
-    let world = World {
-        setting: Arc::new(Setting::generate(seed)),
-        backend: Backend::default(),
-        history: Arc::default(),
-    };
-    let (writer, operator) = (world.clone(), world.clone());
-    let mut simulation = Simulation::new()
-        .brokers(world.setting.brokers)
-        .topic(TOPIC, PARTITIONS[0])
-        .duration(world.setting.duration)
-        .chaos(&world.setting.faults, world.setting.faults_every)
-        .marks(marks::ALL)
-        .process("writer", move |at| write(at, writer.clone()))
-        .process("operator", move |at| operate(at, operator.clone()));
-    for name in LOADERS {
-        let loader = world.clone();
-        simulation = simulation.process(name, move |at| load(at, name, loader.clone()));
-    }
-    for loader_fault in &world.setting.loader_faults {
-        let LoaderFault {
-            loader,
-            fault,
-            at,
-            lasts,
-        } = *loader_fault;
-        simulation = simulation.fault(at, fault, loader, lasts);
-    }
-    simulation.run(seed, move || check(&world))
 }
 
 /// The common client configuration, with timeouts short enough to retry within the run.

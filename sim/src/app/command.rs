@@ -13,8 +13,8 @@ use std::{
     thread,
 };
 
-use super::{Outcome, marks::MarkCount};
-use crate::log_capture;
+use super::Outcome;
+use crate::{coverage_mark::MarkCount, log_capture};
 
 /// Runs the command line of an application's simulation: `--seed N`, or `--seeds N [--from M]`.
 #[expect(clippy::print_stdout, reason = "it is a command line")]

@@ -5,11 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The topic that these groups consume.
-pub(crate) const QUEUE: &str = "queue";
-pub(crate) const QUEUE_PARTITIONS: i32 = 4;
-/// `group.share.delivery.count.limit` in the simulator.
-pub(crate) const DELIVERY_LIMIT: i16 = 10;
+use crate::settings::{DELIVERY_LIMIT, QUEUE};
 
 const SHARED_ASSIGNMENT: &str = "shared_assignment";
 const UNASSIGNED_TASK: &str = "unassigned_task";

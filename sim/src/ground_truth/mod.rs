@@ -18,34 +18,28 @@ mod wrong_assignment;
 mod wrong_compaction;
 
 use std::{
+    any::Any,
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
     sync::{Arc, Weak},
 };
 
-use bytes::Bytes;
 use ottla::broker::Broker;
-use ottla_core::{
-    metadata::{MetadataImage, PartitionImage},
-    quorum::ElectionState,
-};
+use ottla_core::metadata::{MetadataImage, PartitionImage};
+use ottla_io::objects::MemoryStore;
 use ottla_wire::Uuid;
 
 pub(crate) use self::mistakes::MetadataHolders;
 pub(crate) use self::{
-    groups::{
-        DELIVERY_LIMIT, Finding, GroupLedger, Holder, INVARIANTS as GROUP_INVARIANTS, QUEUE,
-        QUEUE_PARTITIONS, RecordId,
-    },
+    groups::{Finding, GroupLedger, Holder, INVARIANTS as GROUP_INVARIANTS, RecordId},
     replay_divergence::{RecordingFile, check_recordings},
-    transactions::{HANGING, INPUT, INVARIANTS as TRANSACTION_INVARIANTS, Intent, OUTPUT, TABLE},
+    transactions::{HANGING, INVARIANTS as TRANSACTION_INVARIANTS, Intent},
     wrong_compaction::Model,
 };
 use crate::{
     event::{NodeId, Recorder},
     io::SimIo,
-    net::Exchange,
-    probes,
+    probes::{self, Changes, Observer},
     scenario::Scenario,
     world::Node,
 };
@@ -79,23 +73,6 @@ const SEGMENT_GAP: &str = "segment_gap";
 
 /// Each partition by topic id and index, with the name of its directory.
 type Partitions = BTreeMap<(Uuid, i32), (String, PartitionImage)>;
-
-/// What has happened since the last check.
-#[derive(Default)]
-pub(crate) struct Changes {
-    /// A partition of the polled node handled an input that can advance its high watermark.
-    pub(crate) has_stepped_partition: bool,
-    /// The nodes that truncated, renamed or removed a file, or lost power.
-    pub(crate) disks: Vec<NodeId>,
-    /// The election states that were written, in order.
-    pub(crate) elections: Vec<(NodeId, ElectionState)>,
-    /// The `recovery-point-offset-checkpoint` files that were written.
-    pub(crate) recovery_points: Vec<(NodeId, Vec<u8>)>,
-    /// The DeleteRecords responses: the partition's directory name and its new log start offset.
-    pub(crate) deletions: Vec<(String, i64)>,
-    /// The SyncGroup frames that were sent, each with its connection and whether it is a response.
-    pub(crate) frames: Vec<(u64, bool, Exchange, Bytes)>,
-}
 
 /// A broker or controller. Its node id is its position in the cluster, from 1.
 struct Server {
@@ -171,6 +148,28 @@ pub(crate) struct GroundTruth {
     tiers: tiering::Tiers,
     pub(crate) ledger: transactions::Ledger,
     pub(crate) groups: GroupLedger,
+}
+
+/// Calls `update` with the run's ground truth, if the run is observed.
+pub(crate) fn with<T>(update: impl FnOnce(&mut GroundTruth) -> T) -> Option<T> {
+    probes::observer(|observer| {
+        let ground_truth = (observer as &mut dyn Any).downcast_mut();
+        update(ground_truth.expect("the observer of a run is its ground truth"))
+    })
+}
+
+impl Observer for GroundTruth {
+    fn after_poll(&mut self, node: NodeId, changes: Changes) {
+        self.check(node, changes);
+    }
+
+    fn on_object_changed(&mut self, store: &MemoryStore, name: &str, by: (NodeId, u64)) {
+        self.check_object(store, name, by);
+    }
+
+    fn on_manifest_restored(&mut self, name: &str) {
+        self.note_restored_manifest(name);
+    }
 }
 
 impl GroundTruth {
@@ -280,7 +279,7 @@ impl GroundTruth {
     }
 
     /// Runs the checks that `changes` call for, after a task of `node` was polled.
-    pub(crate) fn check(&mut self, node: NodeId, mut changes: Changes) {
+    fn check(&mut self, node: NodeId, mut changes: Changes) {
         let id = self.cluster.id_of(node);
         let broker = id.and_then(|id| self.cluster.running(id));
         let mut has_new_metadata = false;

@@ -5,8 +5,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use ottla_core::recorder::{self, Difference};
 
-use crate::check::Violation;
-
 pub(super) const NAME: &str = "replay_divergence";
 pub(super) const PROMISE: &str =
     "Whatever is intact in a node's flight recording replays with identical outputs.";
@@ -19,19 +17,21 @@ pub(crate) struct RecordingFile {
     pub(crate) may_be_empty: bool,
 }
 
+/// Returns the name of the invariant and the evidence, if it is violated.
+///
 /// A replay steps machines, so the run must have ended, and its coverage must have been read.
-pub(crate) fn check_recordings(files: &[RecordingFile]) -> Option<Violation> {
+pub(crate) fn check_recordings(files: &[RecordingFile]) -> Option<(&'static str, String)> {
     let guard = |step: &mut dyn FnMut()| catch_unwind(AssertUnwindSafe(step)).is_ok();
     let mut replayed = 0;
     for file in files {
         let report = recorder::replay(&file.bytes, guard, None);
         replayed += report.replayed();
         if let Some(difference) = report.differences().next() {
-            return Some(Violation::new(NAME, describe(&file.node, difference)));
+            return Some((NAME, describe(&file.node, difference)));
         }
     }
     let is_unexplained = replayed == 0 && files.iter().any(|file| !file.may_be_empty);
-    is_unexplained.then(|| Violation::new(NAME, "no input of any node can be replayed"))
+    is_unexplained.then(|| (NAME, "no input of any node can be replayed".to_owned()))
 }
 
 fn describe(node: &str, difference: &Difference) -> String {

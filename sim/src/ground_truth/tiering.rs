@@ -302,7 +302,7 @@ fn parse(name: &str) -> Option<(PartitionKey, &str, &str)> {
 
 impl GroundTruth {
     /// The store has written or deleted an object.
-    pub(crate) fn on_object_changed(
+    pub(super) fn check_object(
         &mut self,
         store: &MemoryStore,
         name: &str,
@@ -322,7 +322,7 @@ impl GroundTruth {
     }
 
     /// An operator has replaced or deleted a manifest.
-    pub(crate) fn on_manifest_restored(&mut self, name: &str) {
+    pub(super) fn note_restored_manifest(&mut self, name: &str) {
         if let Some(log) = parse(name).and_then(|it| self.tiers.logs.get_mut(&it.0)) {
             (log.is_restored, log.restored_end) = (true, log.restored_end.max(log.remote_end()));
         }

@@ -5,7 +5,10 @@
 use std::collections::BTreeMap;
 
 use super::wrong_compaction::Models;
-use crate::event::Visibility;
+use crate::{
+    event::Visibility,
+    settings::{INPUT, OUTPUT},
+};
 
 const TORN: &str = "torn_transaction";
 pub(crate) const HANGING: &str = "hanging_transaction";
@@ -25,11 +28,6 @@ pub(crate) const INVARIANTS: [(&str, &str); 3] = [
         "Consume-transform-produce yields each committed input's output once, in order.",
     ),
 ];
-
-/// The topic that copiers read, the one that they write, and a compacted one.
-pub(crate) const INPUT: &str = "txn-input";
-pub(crate) const OUTPUT: &str = "txn-output";
-pub(crate) const TABLE: &str = "txn-table";
 
 /// What a producer knows of its transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

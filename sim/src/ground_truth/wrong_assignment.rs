@@ -9,7 +9,7 @@ use ottla_wire::{
     messages::{RequestHeader, ResponseHeader, SyncGroupRequest, SyncGroupResponse},
 };
 
-use crate::net::Exchange;
+use crate::probes::Exchange;
 
 pub(super) const NAME: &str = "wrong_assignment";
 pub(super) const PROMISE: &str =

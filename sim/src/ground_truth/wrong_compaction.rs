@@ -9,11 +9,11 @@ use ottla::broker::Broker;
 use ottla_core::metadata::MetadataImage;
 use ottla_wire::Uuid;
 
-use super::{INPUT, OUTPUT};
 use crate::{
     disk::DiskDevice,
     event::{RecordLog, StoredRecord, Visibility, batches},
     io::SimIo,
+    settings::{INPUT, OUTPUT},
 };
 
 pub(super) const NAME: &str = "wrong_compaction";

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use ottla_wire::messages::ApiKey;
 
-use crate::scenario::ProtocolEvent;
+use crate::{probes::Exchange, scenario::ProtocolEvent};
 
 /// The length prefix, followed by a request's API key, version and correlation id, or by a
 /// response's correlation id.
@@ -20,14 +20,6 @@ const CAPTURED_BYTES_MAX: usize = 1 << 16;
 
 /// Requests with acks=0 get no response, so the list of unanswered ones needs a bound.
 const UNANSWERED_MAX: usize = 256;
-
-/// The identity of a request, which its response shares.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Exchange {
-    pub(crate) api: ApiKey,
-    pub(crate) version: i16,
-    pub(crate) correlation_id: i32,
-}
 
 /// What a write has revealed.
 #[derive(Debug, PartialEq, Eq)]

@@ -35,7 +35,6 @@ use std::{
 
 use ottla_io::Net;
 
-pub(crate) use self::frames::Exchange;
 use self::state::NetState;
 pub use self::{
     connect::SimListener,
@@ -47,12 +46,10 @@ pub use crate::compat::net::*;
 use crate::{
     clock::SimClock,
     event::{EventKind, NodeId, Recorder},
+    probes::PipeId,
     process::Process,
     random::SimRandom,
 };
-
-/// One direction of a connection: its number, and the end that sends.
-pub(crate) type PipeId = (u64, usize);
 
 /// The network that connects all nodes of a run.
 #[derive(Clone)]

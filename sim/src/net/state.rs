@@ -11,14 +11,13 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    PipeId,
     frames::{Found, Frames},
     link::{ConnectPolicy, HOLD_NANOS_MAX, LATENCY_NANOS_MAX, Link, LinkState},
     pipe::Pipe,
 };
 use crate::{
     event::NodeId,
-    probes::{self, Occurrence, Treatment},
+    probes::{self, Occurrence, PipeId, Treatment},
     process::Process,
     random::SimRandom,
 };

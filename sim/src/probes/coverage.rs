@@ -5,7 +5,10 @@ use std::{
     fmt,
 };
 
-use ottla_core::probe::{MACHINES, Machine, State};
+use ottla_core::{
+    machines::MACHINES,
+    probe::{Machine, State},
+};
 
 /// An input in a state, written as `partition leader/isr-full/committed Produce`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

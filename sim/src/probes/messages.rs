@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::{Occurrence, with};
-use crate::{event::NodeId, net::PipeId, scenario::ProtocolEvent};
+use crate::{event::NodeId, scenario::ProtocolEvent};
+
+/// One direction of a connection: its number, and the end that sends.
+pub(crate) type PipeId = (u64, usize);
 
 /// What the network does with a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

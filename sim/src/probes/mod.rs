@@ -8,11 +8,13 @@
 
 mod coverage;
 mod messages;
+mod observer;
 
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeSet,
     future::poll_fn,
+    rc::Rc,
     time::Duration,
 };
 
@@ -25,12 +27,11 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::{
     coverage::{Transition, unreached},
-    messages::{MessageRule, Treatment, begin_rule, end_rule, on_message},
+    messages::{MessageRule, PipeId, Treatment, begin_rule, end_rule, on_message},
+    observer::{Changes, Exchange, Observer},
 };
 use crate::{
-    event::{EventKind, NodeId, WorkloadEvent},
-    ground_truth::{Changes, GroundTruth},
-    net::Network,
+    event::{EventKind, NodeId, Recorder, WorkloadEvent},
     random::SimRandom,
     scenario::{Buggify, ProtocolEvent},
 };
@@ -38,7 +39,7 @@ use crate::{
 thread_local! {
     // Each run has its own thread.
     static NOTES: RefCell<Option<Notes>> = const { RefCell::new(None) };
-    static GROUND_TRUTH: RefCell<Option<GroundTruth>> = const { RefCell::new(None) };
+    static OBSERVER: RefCell<Option<Box<dyn Observer>>> = const { RefCell::new(None) };
     /// The node whose task is being polled.
     static NODE: Cell<NodeId> = const { Cell::new(NodeId::WORLD) };
 }
@@ -71,7 +72,7 @@ struct Armed {
 }
 
 struct Notes {
-    network: Network,
+    release: Rc<dyn Fn(PipeId)>,
     random: SimRandom,
     armed: Vec<Armed>,
     buggify: Option<Buggify>,
@@ -86,11 +87,17 @@ fn with<T>(update: impl FnOnce(&mut Notes) -> T) -> Option<T> {
     result.ok().flatten()
 }
 
-/// Starts to observe the run on this thread.
-pub(crate) fn start(network: Network, random: SimRandom, ground_truth: GroundTruth) {
+/// Starts to observe the run on this thread. `release` delivers the held messages of a pipe.
+pub(crate) fn start(
+    recorder: &Recorder,
+    release: impl Fn(PipeId) + 'static,
+    random: SimRandom,
+    observer: impl Observer,
+) {
+    recorder.subscribe(on_recorded);
     probe::install(&Listener);
     NOTES.set(Some(Notes {
-        network,
+        release: Rc::new(release),
         random,
         armed: Vec::new(),
         buggify: None,
@@ -98,22 +105,22 @@ pub(crate) fn start(network: Network, random: SimRandom, ground_truth: GroundTru
         messages: messages::Messages::default(),
         changes: Changes::default(),
     }));
-    GROUND_TRUTH.set(Some(ground_truth));
+    OBSERVER.set(Some(Box::new(observer)));
 }
 
 /// Stops observing, and returns the transitions that the run has reached.
 pub(crate) fn finish() -> BTreeSet<String> {
     // Like the runtime, this state is not worth dropping.
-    std::mem::forget(GROUND_TRUTH.take());
+    std::mem::forget(OBSERVER.take());
     let notes = NOTES.take().map(std::mem::ManuallyDrop::new);
     notes
         .map(|notes| notes.coverage.names())
         .unwrap_or_default()
 }
 
-/// Calls `update` with the run's ground truth, if the run is observed.
-pub(crate) fn ground_truth<T>(update: impl FnOnce(&mut GroundTruth) -> T) -> Option<T> {
-    GROUND_TRUTH.with_borrow_mut(|ground_truth| ground_truth.as_mut().map(update))
+/// Calls `update` with the run's observer, if there is one.
+pub(crate) fn observer<T>(update: impl FnOnce(&mut dyn Observer) -> T) -> Option<T> {
+    OBSERVER.with_borrow_mut(|observer| Some(update(observer.as_deref_mut()?)))
 }
 
 /// Notes a change that the ground truth must look at after the current poll.
@@ -144,7 +151,7 @@ pub(crate) fn emit(node: NodeId, source: &'static str, name: &'static str) {
 }
 
 /// Derives protocol events and changes from an event of the history.
-pub(crate) fn on_recorded(node: NodeId, what: &EventKind) {
+fn on_recorded(node: NodeId, what: &EventKind) {
     let (source, name) = match what {
         EventKind::DiskWrite { .. } => ("disk", "write"),
         EventKind::DiskSyncBegun { .. } => ("disk", "sync"),
@@ -198,15 +205,15 @@ pub(crate) fn observed(
 fn after_poll(node: NodeId) {
     let Some((changes, released)) = with(|notes| {
         let released = notes.messages.take_released();
-        let released = (!released.is_empty()).then(|| (notes.network.clone(), released));
+        let released = (!released.is_empty()).then(|| (Rc::clone(&notes.release), released));
         (std::mem::take(&mut notes.changes), released)
     }) else {
         return;
     };
-    if let Some((network, pipes)) = released {
-        pipes.into_iter().for_each(|pipe| network.release(pipe));
+    if let Some((release, pipes)) = released {
+        pipes.into_iter().for_each(&*release);
     }
-    ground_truth(|ground_truth| ground_truth.check(node, changes));
+    observer(|observer| observer.after_poll(node, changes));
 }
 
 impl Notes {

@@ -9,9 +9,11 @@ use futures_util::future::{BoxFuture, FutureExt};
 use ottla_io::Spawn;
 use tokio::sync::watch;
 
-use super::harness::{Harness, MEMBERS, READERS};
+use super::{
+    application::{Main, ProcessContext},
+    harness::{Harness, MEMBERS, READERS},
+};
 use crate::{
-    app::{Main, ProcessContext},
     event::{DeliveryGuarantee, TopicPartition},
     io::SimIo,
     random::SimRandom,

@@ -14,8 +14,8 @@ use ottla_client::{
 use super::harness::Harness;
 use crate::{
     event::{Replica, TopicPartition, WorkloadEvent, first_divergence},
+    ground_truth,
     io::SimIo,
-    probes,
     workload::consumer,
 };
 
@@ -115,7 +115,7 @@ impl Harness {
         let name: Arc<str> = Arc::from(&*topic.name);
         let mut listed = self.scenario().topics.iter();
         let is_compacted = topic.is_internal
-            || *name == *crate::ground_truth::TABLE
+            || *name == *crate::settings::TABLE
             || listed.any(|it| it.name == *name && it.is_compacted());
         let partitions = topic.partitions.iter().map(|one| {
             let partition = TopicPartition {
@@ -183,7 +183,7 @@ impl Harness {
             self.world().clock().sleep(POLL_INTERVAL).await;
         }
         while let Some(id) =
-            probes::ground_truth(|it| it.missing_voter(self.controller_ids())).flatten()
+            ground_truth::with(|it| it.missing_voter(self.controller_ids())).flatten()
         {
             pending.replace(format!("controller {id} has not rejoined the voters"));
             self.world().clock().sleep(POLL_INTERVAL).await;
@@ -199,8 +199,7 @@ impl Harness {
             let min_isr = listed.and_then(|it| it.config.get("min.insync.replicas"));
             for one in topic.partitions.iter().filter(|it| it.leader.is_none()) {
                 let name = ottla_client::TopicPartition::new(topic.name.clone(), one.index);
-                let waits =
-                    probes::ground_truth(|it| it.awaits_mishandled_leader(&name.to_string()));
+                let waits = ground_truth::with(|it| it.awaits_mishandled_leader(&name.to_string()));
                 if waits == Some(true)
                     && (one.replicas.len() == 1 || min_isr.is_some_and(|it| it == "1"))
                 {
@@ -223,7 +222,7 @@ impl Harness {
         for topic in admin.list_topics().await.unwrap_or_default() {
             let is_explained = |index| {
                 let dir = format!("{}-{index}", topic.name);
-                probes::ground_truth(|it| it.needs_unclean_election(&dir)) == Some(true)
+                ground_truth::with(|it| it.needs_unclean_election(&dir)) == Some(true)
             };
             let partitions = topic.partitions.iter();
             let leaderless =

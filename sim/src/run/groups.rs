@@ -7,8 +7,8 @@ use ottla_client::admin::{Admin, ConfigAlteration, ConfigResource, ResourceType}
 use super::harness::Harness;
 use crate::{
     event::NodeId,
+    ground_truth,
     io::SimIo,
-    probes,
     workload::groups::{sharer, streamer, subscriber},
 };
 
@@ -42,7 +42,7 @@ impl Harness {
             .collect();
         let deadline = clock.now() + COMPLETION_TIMEOUT.as_nanos() as u64;
         let unfinished = || {
-            probes::ground_truth(|it| {
+            ground_truth::with(|it| {
                 it.groups.is_draining = true;
                 it.groups
                     .unfinished(&tasks)

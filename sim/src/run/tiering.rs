@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::harness::Harness;
-use crate::{event::NodeId, probes};
+use crate::{event::NodeId, ground_truth};
 
 /// A leader searches for unreferenced objects at intervals that double.
 const TIERING_TIMEOUT: Duration = Duration::from_secs(300);
@@ -19,7 +19,7 @@ impl Harness {
         loop {
             let objects = bucket.current();
             let Some((invariant, detail)) =
-                probes::ground_truth(|it| it.unfinished_tiering(objects)).flatten()
+                ground_truth::with(|it| it.unfinished_tiering(objects)).flatten()
             else {
                 return;
             };

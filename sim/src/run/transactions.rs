@@ -7,8 +7,7 @@ use ottla_core::metadata::features::TRANSACTION_VERSION;
 use super::harness::Harness;
 use crate::{
     event::{NodeId, TopicPartition},
-    ground_truth::HANGING,
-    probes,
+    ground_truth::{self, HANGING},
     workload::{model_reader::ModelClient, transactional::TransactionPlan},
 };
 
@@ -42,7 +41,7 @@ impl Harness {
     pub(super) async fn check_transactions(&self) {
         let (clock, recorder) = (self.world().clock(), self.world().recorder());
         let deadline = clock.now() + COMPLETION_TIMEOUT.as_nanos() as u64;
-        while let Some(record) = probes::ground_truth(|it| it.first_pending_record()).flatten() {
+        while let Some(record) = ground_truth::with(|it| it.first_pending_record()).flatten() {
             if clock.now() > deadline {
                 let detail = format!(
                     "the transaction of {record} is open {COMPLETION_TIMEOUT:?} after its producer stopped"
@@ -52,7 +51,7 @@ impl Harness {
             clock.sleep(Duration::from_millis(200)).await;
         }
         for (invariant, detail) in
-            probes::ground_truth(|it| it.check_transactions()).unwrap_or_default()
+            ground_truth::with(|it| it.check_transactions()).unwrap_or_default()
         {
             recorder.violation(NodeId::WORLD, invariant, detail);
         }

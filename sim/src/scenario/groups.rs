@@ -2,8 +2,8 @@
 
 use super::{Scenario, Topic, compaction::choose};
 use crate::{
-    ground_truth::{QUEUE, QUEUE_PARTITIONS},
     random::SimRandom,
+    settings::{QUEUE, QUEUE_PARTITIONS},
 };
 
 impl Scenario {

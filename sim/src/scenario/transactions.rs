@@ -2,8 +2,8 @@
 
 use super::{Scenario, Topic, compaction::choose};
 use crate::{
-    ground_truth::{INPUT, OUTPUT, TABLE},
     random::SimRandom,
+    settings::{INPUT, OUTPUT, TABLE},
 };
 
 impl Scenario {

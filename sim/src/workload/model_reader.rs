@@ -13,9 +13,8 @@ use ottla_io::Clock as _;
 use super::producer::short_timeouts;
 use crate::{
     event::{Recorder, StoredRecord, TopicPartition, headers_digest},
-    ground_truth::Model,
+    ground_truth::{self, Model},
     io::SimIo,
-    probes,
     random::SimRandom,
 };
 
@@ -52,7 +51,7 @@ impl ModelClient {
         check: impl FnOnce(&Model, u64) -> Result<(), String>,
     ) {
         let now = self.recorder.lock().last_at();
-        let checked = probes::ground_truth(|it| it.model(dir).map(|model| check(model, now)));
+        let checked = ground_truth::with(|it| it.model(dir).map(|model| check(model, now)));
         if let Some(Err(detail)) = checked.flatten() {
             self.report(invariant, format!("{dir}: {detail}"));
         }

@@ -12,8 +12,11 @@ use ottla_client::load::{Decision, decision_name};
 use ottla_core::time::Instant;
 use ottla_sim::random::SimRandom;
 
-use super::faults::{Outage, RequestFault};
-use crate::{marks, migration::is_format_1, world::TOPIC};
+use super::{
+    faults::{Outage, RequestFault},
+    layout::is_format_1,
+};
+use crate::{marks, setting::TOPIC};
 
 /// A mutation request.
 #[derive(Clone, Debug)]

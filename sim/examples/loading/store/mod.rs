@@ -2,6 +2,7 @@
 
 mod backend;
 mod faults;
+pub(crate) mod layout;
 
 use std::{
     sync::{Arc, Weak},
@@ -21,8 +22,9 @@ pub(crate) use self::{
 use self::{
     backend::{Change, Commit, LEASE},
     faults::RequestFault,
+    layout::is_data_file,
 };
-use crate::{checker::is_data_file, marks, world::TOPIC};
+use crate::{marks, setting::TOPIC};
 
 /// Longer than any client timeout.
 const HANG_DURATION: Duration = Duration::from_secs(30);

@@ -14,8 +14,12 @@ use ottla_core::journal::{BLOCK, Contents, Defect, JOURNAL_FILE, Token};
 
 use super::Harness;
 use crate::{
-    disk::DiskDevice, event::EventKind, ground_truth::MetadataHolders, probes, random::SimRandom,
-    scenario::Fault, server::Server,
+    disk::DiskDevice,
+    event::EventKind,
+    ground_truth::{self, MetadataHolders},
+    random::SimRandom,
+    scenario::Fault,
+    server::Server,
 };
 
 /// How long a mistake waits for the other nodes to catch up, and how often it looks.
@@ -111,12 +115,12 @@ impl Harness {
         let (server, clock) = (self.server(&fault.node), self.world().clock());
         let clone = server.copy();
         self.record_fault(fault, "starts");
-        probes::ground_truth(|it| it.on_cloned(server.node().id(), clone.node().disk()));
+        ground_truth::with(|it| it.on_cloned(server.node().id(), clone.node().disk()));
         clone.start();
         let run = async {
             let registers = async {
                 let address = clone.node().address();
-                while probes::ground_truth(|it| it.is_registered(address)) == Some(false) {
+                while ground_truth::with(|it| it.is_registered(address)) == Some(false) {
                     clock.sleep(CLONE_POLL_INTERVAL).await;
                 }
             };
@@ -155,7 +159,7 @@ impl Harness {
                 return;
             };
             self.record_fault(fault, &detail);
-            probes::ground_truth(|it| it.on_mishandled(node, holders));
+            ground_truth::with(|it| it.on_mishandled(node, holders));
         };
         self.restart_around(fault, mistake).await;
     }
@@ -212,7 +216,7 @@ fn damage_journal(disk: &DiskDevice, path: &str, random: &mut SimRandom) -> Opti
 }
 
 fn is_redundant(server: &Server, holders: MetadataHolders) -> bool {
-    probes::ground_truth(|it| it.is_redundant(server.node().id(), holders)) == Some(true)
+    ground_truth::with(|it| it.is_redundant(server.node().id(), holders)) == Some(true)
 }
 
 /// Whether a node is meant to recover from the loss of this path without an operator.

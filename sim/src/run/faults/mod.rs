@@ -34,6 +34,7 @@ pub(super) use self::conditions::Conditions;
 use super::harness::Harness;
 use crate::{
     event::{EventKind, NodeId, WorkloadEvent},
+    ground_truth,
     probes::{self, Treatment},
     scenario::{Fault, FaultKind},
 };
@@ -136,7 +137,7 @@ impl Harness {
 
     /// Notifies the checkers that acknowledged data may be lost.
     pub(super) fn record_possible_loss(&self, what: String) {
-        probes::ground_truth(|ground_truth| ground_truth.allow_loss());
+        ground_truth::with(|ground_truth| ground_truth.allow_loss());
         let node = self.servers()[0].node().id();
         self.world()
             .recorder()

@@ -5,6 +5,7 @@ use futures_util::future::{Either, join_all, select};
 use super::Harness;
 use crate::{
     event::{EventKind, NodeId},
+    ground_truth,
     probes::{self, Occurrence},
     scenario::{Fault, Trigger, target},
 };
@@ -80,7 +81,7 @@ impl Harness {
             target::OTHERS => self.other_servers(&own().unwrap_or_default()),
             target::SERVERS => self.other_servers(""),
             target::CONTROLLER => {
-                let controller = probes::ground_truth(|it| it.active_controller());
+                let controller = ground_truth::with(|it| it.active_controller());
                 name(controller.flatten()).into_iter().collect()
             }
             node => vec![node.to_owned()],

@@ -6,7 +6,9 @@
 use std::time::Duration;
 
 use super::Harness;
-use crate::{event::WorkloadEvent, probes, scenario::Fault, server::Server, workload::consumer};
+use crate::{
+    event::WorkloadEvent, ground_truth, scenario::Fault, server::Server, workload::consumer,
+};
 
 /// How long the operator waits for the UnregisterBroker response.
 const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -22,7 +24,7 @@ impl Harness {
                 self.record_total_data_loss(server);
             }
             server.node().disk().wipe();
-            probes::ground_truth(|ground_truth| ground_truth.on_wiped(server.node().id()));
+            ground_truth::with(|ground_truth| ground_truth.on_wiped(server.node().id()));
             if fault.with.unregisters {
                 self.unregister(server).await;
             }

@@ -7,10 +7,9 @@ use tokio::sync::watch;
 
 use super::{Harness, MEMBERS};
 use crate::{
-    app::Simulation,
     event::{EventKind, NodeId, WorkloadEvent},
     net::Link,
-    run::{clients::Role, final_read::ReadPass},
+    run::{application::DRAIN_TIME, clients::Role, final_read::ReadPass},
     server::Server,
     workload::member::{self, GroupProgress},
 };
@@ -41,7 +40,7 @@ impl Harness {
             return;
         }
         self.stops().writers.send_replace(true);
-        self.world().clock().sleep(Simulation::drain_time()).await;
+        self.world().clock().sleep(DRAIN_TIME).await;
         self.stops().readers.send_replace(true);
         let within = self.inner.scenario.expect.within.0;
         if !self.with_timeout(within, self.all_done(|_| true)).await {

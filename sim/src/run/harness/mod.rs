@@ -13,9 +13,8 @@ use futures_util::future::{Either, join_all, select};
 use ottla_client::admin::NewTopic;
 
 use self::final_phases::StopSignals;
-use super::{clients::Client, faults::Conditions};
+use super::{application::Main, clients::Client, faults::Conditions};
 use crate::{
-    app::Main,
     event::{EventKind, NodeId, TopicPartition, WorkloadEvent},
     ground_truth::GroundTruth,
     net::Link,
@@ -169,8 +168,10 @@ impl Harness {
         let nodes = self.servers().iter().map(|server| server.node().clone());
         let ground_truth =
             GroundTruth::new(world.recorder().clone(), nodes.collect(), self.scenario());
+        let network = world.network().clone();
         probes::start(
-            world.network().clone(),
+            world.recorder(),
+            move |pipe| network.release(pipe),
             world.random("probes"),
             ground_truth,
         );

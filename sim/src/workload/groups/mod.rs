@@ -8,10 +8,7 @@ use futures_util::future::select;
 use tokio::sync::watch;
 
 use super::model_reader::ModelClient;
-use crate::{
-    ground_truth::{Finding, GroupLedger, Holder},
-    probes,
-};
+use crate::ground_truth::{self, Finding, GroupLedger, Holder};
 
 /// A client of one of the groups.
 #[derive(Clone)]
@@ -22,14 +19,14 @@ pub(crate) struct GroupClient {
 }
 
 fn ledger<T: Default>(update: impl FnOnce(&mut GroupLedger) -> T) -> T {
-    probes::ground_truth(|it| update(&mut it.groups)).unwrap_or_default()
+    ground_truth::with(|it| update(&mut it.groups)).unwrap_or_default()
 }
 
 impl GroupClient {
     /// Reports the finding of `check`, unless the run may lose committed records.
     fn check(&self, check: impl FnOnce(&mut GroupLedger) -> Option<Finding>) {
         let finding =
-            probes::ground_truth(|it| check(&mut it.groups).filter(|_| it.expects_durability));
+            ground_truth::with(|it| check(&mut it.groups).filter(|_| it.expects_durability));
         if let Some((invariant, detail)) = finding.flatten() {
             self.client.report(invariant, detail);
         }

@@ -14,15 +14,14 @@ use tokio::sync::watch;
 
 use super::{GroupClient, ledger, until_stopped};
 use crate::{
-    ground_truth::{QUEUE, QUEUE_PARTITIONS, RecordId},
+    ground_truth::RecordId,
     io::SimIo,
     random::SimRandom,
+    settings::{LOCK_DURATION, QUEUE, QUEUE_PARTITIONS},
     workload::producer::short_timeouts,
 };
 
 pub(crate) const GROUP: &str = "sharers";
-/// `group.share.record.lock.duration.ms` in the simulator.
-pub(crate) const LOCK_DURATION: Duration = Duration::from_millis(1500);
 /// Every member releases a record with this value.
 const POISON: &str = "poison";
 

@@ -16,8 +16,8 @@ use tokio::sync::watch;
 
 use super::{GroupClient, ledger, until_stopped};
 use crate::{
-    ground_truth::{QUEUE, QUEUE_PARTITIONS},
     random::SimRandom,
+    settings::{QUEUE, QUEUE_PARTITIONS},
     workload::coordinator::CoordinatorClient,
 };
 

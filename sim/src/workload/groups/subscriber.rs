@@ -17,9 +17,10 @@ use tokio::sync::watch;
 
 use super::{GroupClient, ledger, until_stopped};
 use crate::{
-    ground_truth::{Holder, QUEUE, QUEUE_PARTITIONS},
+    ground_truth::Holder,
     io::SimIo,
     random::SimRandom,
+    settings::{QUEUE, QUEUE_PARTITIONS},
     workload::producer::short_timeouts,
 };
 

@@ -14,9 +14,10 @@ use tokio::sync::watch;
 
 use super::{TIMEOUT, TransactionPlan, record};
 use crate::{
-    ground_truth::{INPUT, Intent, OUTPUT},
+    ground_truth::Intent,
     io::SimIo,
     random::SimRandom,
+    settings::{INPUT, OUTPUT},
     workload::producer::short_timeouts,
 };
 

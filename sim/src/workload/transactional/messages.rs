@@ -20,7 +20,7 @@ use ottla_wire::{
 use super::TIMEOUT;
 use crate::{
     event::TopicPartition,
-    ground_truth::INPUT,
+    settings::INPUT,
     workload::{
         model_reader::ModelClient,
         raw::{RawClient, RawError},

@@ -7,7 +7,7 @@ pub(crate) mod transactor;
 use std::time::Duration;
 
 use super::model_reader::ModelClient;
-use crate::{ground_truth::Intent, probes};
+use crate::ground_truth::{self, Intent};
 
 const FAILED: &str = "failed_transaction";
 
@@ -30,5 +30,5 @@ pub(crate) struct TransactionPlan {
 }
 
 fn record(name: &str, intent: Intent) {
-    probes::ground_truth(|it| it.ledger.record(name, intent));
+    ground_truth::with(|it| it.ledger.record(name, intent));
 }

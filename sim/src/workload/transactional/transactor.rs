@@ -17,8 +17,9 @@ use super::{
 };
 use crate::{
     event::TopicPartition,
-    ground_truth::{Intent, OUTPUT, TABLE},
+    ground_truth::Intent,
     random::SimRandom,
+    settings::{OUTPUT, TABLE},
     workload::raw::RawError,
 };
 

@@ -30,7 +30,7 @@ impl CoverageMark {
         self.count.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn reached(&self) -> MarkCount {
+    pub(crate) fn reached(&self) -> MarkCount {
         MarkCount {
             count: self.count.load(Ordering::Relaxed),
             within: self.within,
@@ -42,10 +42,10 @@ impl CoverageMark {
 /// How often one or more seeds reached a mark. A seed's process passes it to the parent as a line
 /// of text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct MarkCount {
-    pub(super) count: u64,
-    pub(super) within: u64,
-    pub(super) description: String,
+pub(crate) struct MarkCount {
+    pub(crate) count: u64,
+    pub(crate) within: u64,
+    pub(crate) description: String,
 }
 
 impl fmt::Display for MarkCount {
@@ -64,7 +64,7 @@ impl fmt::Display for MarkCount {
 
 impl MarkCount {
     /// Returns `None` for any other line of output.
-    pub(super) fn parse(line: &str) -> Option<Self> {
+    pub(crate) fn parse(line: &str) -> Option<Self> {
         let (count, rest) = line
             .strip_prefix("reached ")?
             .split_once(" times, expected within ")?;
@@ -77,7 +77,7 @@ impl MarkCount {
     }
 
     /// Whether the mark is unreached although `seeds` seeds should have sufficed.
-    pub(super) fn is_missed_by(&self, seeds: u64) -> bool {
+    pub(crate) fn is_missed_by(&self, seeds: u64) -> bool {
         self.count == 0 && seeds >= self.within
     }
 }

@@ -1,0 +1,47 @@
+//! What the disk, the network and the object store report to the ground truth.
+
+use std::any::Any;
+
+use bytes::Bytes;
+use ottla_core::quorum::ElectionState;
+use ottla_io::objects::MemoryStore;
+use ottla_wire::messages::ApiKey;
+
+use crate::event::NodeId;
+
+/// Checks a run while it goes on. It reads the whole world, so the world knows it only as this.
+pub(crate) trait Observer: Any {
+    /// A task of `node` has been polled, and holds no lock.
+    fn after_poll(&mut self, node: NodeId, changes: Changes);
+
+    /// A node has written or deleted an object, at this virtual time.
+    fn on_object_changed(&mut self, store: &MemoryStore, name: &str, by: (NodeId, u64));
+
+    /// An operator has replaced or deleted a manifest.
+    fn on_manifest_restored(&mut self, name: &str);
+}
+
+/// What has happened since the last check.
+#[derive(Default)]
+pub(crate) struct Changes {
+    /// A partition of the polled node handled an input that can advance its high watermark.
+    pub(crate) has_stepped_partition: bool,
+    /// The nodes that truncated, renamed or removed a file, or lost power.
+    pub(crate) disks: Vec<NodeId>,
+    /// The election states that were written, in order.
+    pub(crate) elections: Vec<(NodeId, ElectionState)>,
+    /// The `recovery-point-offset-checkpoint` files that were written.
+    pub(crate) recovery_points: Vec<(NodeId, Vec<u8>)>,
+    /// The DeleteRecords responses: the partition's directory name and its new log start offset.
+    pub(crate) deletions: Vec<(String, i64)>,
+    /// The SyncGroup frames that were sent, each with its connection and whether it is a response.
+    pub(crate) frames: Vec<(u64, bool, Exchange, Bytes)>,
+}
+
+/// The identity of a request, which its response shares.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Exchange {
+    pub(crate) api: ApiKey,
+    pub(crate) version: i16,
+    pub(crate) correlation_id: i32,
+}
