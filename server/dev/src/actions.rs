@@ -22,8 +22,7 @@ use ottla_wire::{
 use super::{
     cluster::{CLIENT_ID, Cluster},
     fault::{Fault, Kind},
-    injector::Cause,
-    topology::NodeId,
+    topology::{COORDINATOR_TOPICS, NodeId},
 };
 
 /// Bounds an action, because a trigger's message waits for it.
@@ -32,21 +31,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 const NO_NODE: &str = "no node is running";
 
-/// The topics whose leaders are coordinators.
-pub(super) const COORDINATOR_TOPICS: [&str; 3] =
-    [OFFSETS_TOPIC, "__share_group_state", "__transaction_state"];
-
 /// The member epoch with which a member leaves its group.
 const LEAVE_EPOCH: i32 = -1;
 
 /// Performs a fault that [acts on metadata](Kind::acts_on_metadata), and describes its effect.
+/// `sender` is the group and the id of the member whose request has triggered it.
 pub(super) async fn perform(
     cluster: &Cluster,
     fault: &Fault,
-    cause: &Cause,
+    sender: Option<&(Str, Str)>,
 ) -> Result<String, String> {
     let action = async {
-        match (fault.fault, &cause.member) {
+        match (fault.fault, sender) {
             (Kind::Rebalance, Some((group, member))) => evict(cluster, group, member).await,
             (Kind::Rebalance, None) => rebalance(cluster, fault.with.group.as_deref()).await,
             _ => move_leaders(cluster, fault).await,

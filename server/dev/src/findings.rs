@@ -9,7 +9,7 @@ use ottla_wire::{Str, records::batches};
 
 use super::{
     cluster::Cluster,
-    injector::State,
+    fault_state::State,
     lock,
     message::{Fingerprint, for_each_plain_record},
     observer::{ENTRIES_MAX, EarlyCommit, Redelivery, Retried},

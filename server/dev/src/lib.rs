@@ -8,9 +8,11 @@
 
 mod actions;
 mod api;
+mod assembly;
 mod cluster;
 mod conditions;
 mod fault;
+mod fault_state;
 mod findings;
 mod gateway;
 mod health;
@@ -233,7 +235,7 @@ async fn start(io: &RealIo, args: &DevArgs, page: TimelinePage) -> Result<(), Fa
 async fn bind(port: u16) -> Result<TcpListener, Failure> {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let bound = TcpListener::bind(address).await;
-    bound.map_err(|error| cluster::cannot_listen(address, &error))
+    bound.map_err(|error| assembly::cannot_listen(address, &error))
 }
 
 async fn wait_for_start(cluster: &Cluster) -> Result<(), Failure> {

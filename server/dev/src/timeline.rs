@@ -9,7 +9,10 @@ use ottla_client::TopicPartition;
 use ottla_wire::Str;
 use serde_json::{Value, json};
 
-use super::{actions::COORDINATOR_TOPICS, conditions::FaultId, topology::NodeId};
+use super::{
+    conditions::FaultId,
+    topology::{COORDINATOR_TOPICS, NodeId},
+};
 
 /// The timeline keeps the latest of its events, of its faults and of its spans.
 const EVENTS_MAX: usize = 20_000;

@@ -5,6 +5,13 @@ use std::{collections::BTreeMap, net::SocketAddr};
 use ottla::config::BrokerConfig;
 use serde::Deserialize;
 
+/// The topics whose leaders are coordinators.
+pub(super) const COORDINATOR_TOPICS: [&str; 3] = [
+    ottla_core::group::OFFSETS_TOPIC,
+    "__share_group_state",
+    "__transaction_state",
+];
+
 /// A `node.id`. The ids are consecutive from 1, brokers first, as in the simulator.
 pub(super) type NodeId = i32;
 
