@@ -12,8 +12,8 @@ use std::{
 };
 
 use crate::{
-    chaos::Host,
-    interop::InteropPaths,
+    host::Host,
+    paths::InteropPaths,
     process::{Failure, root, run},
 };
 

@@ -13,7 +13,7 @@ use std::{
 
 use super::rows::{Load, Producer};
 use crate::{
-    interop::InteropPaths,
+    paths::InteropPaths,
     process::{Failure, cargo, root, run},
 };
 

@@ -7,8 +7,8 @@ use serde::Serialize;
 use super::rows::{Row, Workload};
 use crate::{
     broker::{self, Broker},
-    chaos::Host,
-    interop::InteropPaths,
+    host::Host,
+    paths::InteropPaths,
     process::Failure,
 };
 

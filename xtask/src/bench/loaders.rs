@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     broker::Broker,
-    interop::InteropPaths,
+    paths::InteropPaths,
     process::{Failure, cargo, root, run},
 };
 

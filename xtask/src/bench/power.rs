@@ -16,8 +16,9 @@ use super::{
 };
 use crate::{
     broker::Broker,
-    chaos::{Client, Host},
-    interop::InteropPaths,
+    chaos::Client,
+    host::Host,
+    paths::InteropPaths,
     process::{Failure, run},
 };
 

@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     broker::{Broker, program},
-    interop::InteropPaths,
+    paths::InteropPaths,
     process::{Failure, cargo, run},
 };
 

@@ -7,8 +7,8 @@ use std::{
     time::Duration,
 };
 
-use super::{fault::poll_until, host::Host};
-use crate::{interop::InteropPaths, process::Failure};
+use super::fault::poll_until;
+use crate::{host::Host, paths::InteropPaths, process::Failure};
 
 /// Timeout for a client to exit. Its in-flight requests complete within two minutes, or it reports
 /// a failure and exits.

@@ -13,7 +13,6 @@
 )]
 
 mod fault;
-mod host;
 mod load;
 mod node;
 mod recordings;
@@ -28,17 +27,16 @@ use std::{
 
 pub(crate) use self::{
     fault::poll_until,
-    host::Host,
     load::{Client, ClientProcess, Clients},
 };
 use self::{
     fault::{Fault, Rng, sleep},
-    host::Lan,
     node::{Address, Node},
 };
 use crate::{
     broker,
-    interop::InteropPaths,
+    host::{Host, Lan},
+    paths::InteropPaths,
     process::{Failure, cargo, root, run},
     sim,
 };

@@ -7,8 +7,11 @@ use std::{
     time::Duration,
 };
 
-use super::{fault::poll_until, host::Host};
-use crate::process::{Failure, root, run};
+use super::fault::poll_until;
+use crate::{
+    host::Host,
+    process::{Failure, root, run},
+};
 
 /// Timeout for a controlled shutdown. It allows for a busy machine.
 const STOP_TIMEOUT: Duration = Duration::from_secs(90);

@@ -7,8 +7,10 @@ use std::{
 
 use serde_json::Value;
 
-use super::host::{Host, Lan};
-use crate::process::{Failure, run};
+use crate::{
+    host::{Host, Lan},
+    process::{Failure, run},
+};
 
 const EARLIER: &str = "recording-before-power-loss";
 const FINAL: &str = "recording";

@@ -15,7 +15,7 @@ use std::{
 use super::{Counts, Unit, install};
 use crate::{
     broker::{self, Broker},
-    interop::InteropPaths,
+    paths::InteropPaths,
     process::{self, Failure, cargo, root},
 };
 

@@ -9,8 +9,9 @@ use std::{
     process::{Command, Stdio},
 };
 
-use super::{InteropPaths, PICTURE, Tally};
+use super::{PICTURE, Tally};
 use crate::{
+    paths::InteropPaths,
     process::{Failure, apt_get, run},
     sim,
 };

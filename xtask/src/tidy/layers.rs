@@ -11,40 +11,43 @@ use super::{
     tokens::{Token, production_tokens, text_at},
 };
 
-/// The roots of the crates that must have no cycle.
-const CRATE_ROOTS: &[&str] = &[
-    "client/load/src/main.rs",
-    "client/src/lib.rs",
-    "core/wire/src/lib.rs",
-    "io/src/lib.rs",
-    "server/broker/src/lib.rs",
-    "sim/src/main.rs",
-];
-
 /// Holds the aliases of released names, so it imports from the modules that re-export it.
 const EXEMPT: &str = "compat";
 
 pub(super) fn check(files: &[File], findings: &mut Vec<Finding>) {
-    for root in CRATE_ROOTS {
+    for root in crate_roots(files) {
         findings.extend(check_crate(files, root));
     }
 }
 
-fn check_crate(files: &[File], root: &str) -> Vec<Finding> {
-    let Some(file) = files.iter().find(|file| file.path == root) else {
-        return vec![Finding {
-            path: file!().to_owned(),
-            line: 1,
-            what: format!("{root} does not exist: update CRATE_ROOTS"),
-        }];
-    };
+/// The files where Cargo looks for a crate with modules, and those that a manifest names instead.
+/// Integration tests are left out, like all test code.
+fn crate_roots(files: &[File]) -> impl Iterator<Item = &File> {
+    let mut named = BTreeSet::new();
+    for file in files {
+        if let Some(directory) = file.path.strip_suffix("Cargo.toml") {
+            let strings = file.text.split(['"', '\'']);
+            let sources = strings.filter(|text| text.ends_with(".rs"));
+            named.extend(sources.map(|it| format!("{directory}{}", it.trim_start_matches("./"))));
+        }
+    }
+    files.iter().filter(move |file| {
+        let mut parts = file.path.rsplit('/');
+        let is_root = matches!(parts.next(), Some("lib.rs" | "main.rs"))
+            || matches!(parts.next(), Some("bin" | "examples"))
+            || named.contains(&file.path);
+        is_root && file.path.ends_with(".rs") && !file.production_text().is_empty()
+    })
+}
+
+fn check_crate(files: &[File], root: &File) -> Vec<Finding> {
     let mut source = Crate {
         files,
-        directory: root.rsplit_once('/').map_or("", |(directory, _)| directory),
+        directory: root.path.rsplit_once('/').unwrap_or_default().0,
         modules: BTreeSet::new(),
         paths: Vec::new(),
     };
-    source.scan(file, &[], &production_tokens(&file.text));
+    source.scan(root, &[], &production_tokens(&root.text));
     let mut findings = source.root_globs();
     let imports = source.imports();
     let modules = source.modules.iter();
@@ -228,8 +231,10 @@ mod tests {
     fn findings(files: &[(&str, &str)]) -> Vec<String> {
         let file = |(path, text): &(&str, &str)| File::new(&format!("src/{path}"), text);
         let files: Vec<File> = files.iter().map(file).collect();
-        let found = check_crate(&files, "src/lib.rs").into_iter();
+        let mut found = Vec::new();
+        check(&files, &mut found);
         found
+            .iter()
             .map(|found| format!("{}:{}: {}", found.path, found.line, found.what))
             .collect()
     }
@@ -284,6 +289,8 @@ mod tests {
             "fn f() -> Vec<crate::high::A> {}",
             "fn f() { crate::other::g::<crate::high::A>() }",
             "macro_rules! m { () => { $crate::high::f() } }",
+            "struct S(#[serde(with = \"crate::high::f\")] A);",
+            "#[cfg_attr(unix, serde(bound(serialize = r\"T: super::high::A\")))] struct S<T>(T);",
             "use super::high::A;",
             "mod inline { use super::super::high::A; }",
             "#[cfg(test)] mod tests; use crate::high::A;",
@@ -320,6 +327,7 @@ mod tests {
         for text in [
             "/// [`crate::high`]\nfn f() {}",
             "const A: &str = \"crate::high::A\";",
+            "#[serde(default)] #[doc = \"crate::high::A\"] struct S;",
             "#[cfg(test)] mod tests { use crate::high::A; }",
             "#[cfg(test)] mod tests;",
             "pub use crate::compat::low::*;",
@@ -345,7 +353,18 @@ mod tests {
     }
 
     #[test]
-    fn missing_crate_root_is_reported() {
-        assert_eq!(findings(&[]).len(), 1);
+    fn cycle_is_found_in_any_crate_without_listing_it() {
+        let cycle = "mod a { use crate::b::B; } mod b { use crate::a::A; }";
+        let manifest = ("new/Cargo.toml", "[lib]\npath = \"code/root.rs\"");
+        for (path, edges) in [
+            ("new/src/lib.rs", 2),
+            ("new/src/main.rs", 2),
+            ("new/src/bin/tool.rs", 2),
+            ("new/code/root.rs", 2),
+            ("new/src/module.rs", 0),
+            ("new/tests/suite/main.rs", 0),
+        ] {
+            assert_eq!(findings(&[manifest, (path, cycle)]).len(), edges, "{path}");
+        }
     }
 }

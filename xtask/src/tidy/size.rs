@@ -6,12 +6,16 @@ const COMMENT_COLUMNS_MAX: usize = 100;
 const FILE_LINES_MAX: usize = 800;
 const FUNCTION_LINES_MAX: usize = 70;
 
-/// A ratchet: how many functions outside tests are longer than [`FUNCTION_LINES_MAX`]. Lower it
-/// when you split one; never raise it.
-const LONG_FUNCTIONS: usize = 39;
+/// The functions outside tests that exceed [`FUNCTION_LINES_MAX`], one `FILE NAME` a line. Remove
+/// one when you split it; never add one.
+const LONG_FUNCTIONS: &str = "xtask/src/tidy/long_functions.txt";
 
 pub(super) fn check(files: &[File], findings: &mut Vec<Finding>) {
-    let mut long = Vec::new();
+    let list = files.iter().find(|file| file.path == LONG_FUNCTIONS);
+    let mut unused: Vec<_> = list
+        .iter()
+        .flat_map(|list| (1..).zip(list.text.lines()))
+        .collect();
     for file in files.iter().filter(|file| file.path.ends_with(".rs")) {
         findings.extend(wide_comments(file));
         let lines = file.text.lines().count();
@@ -19,20 +23,19 @@ pub(super) fn check(files: &[File], findings: &mut Vec<Finding>) {
             let what = format!("{lines} lines: split the file (at most {FILE_LINES_MAX})");
             findings.push(file.finding(lines, what));
         }
-        long.extend(long_functions(file));
+        for (name, finding) in long_functions(file) {
+            let entry = format!("{} {name}", file.path);
+            match unused.iter().position(|(_, listed)| *listed == entry) {
+                Some(index) => _ = unused.remove(index),
+                None => findings.push(finding),
+            }
+        }
     }
-    if long.len() != LONG_FUNCTIONS {
-        findings.push(Finding {
-            path: file!().to_owned(),
-            line: 1,
-            what: format!(
-                "{} functions exceed {FUNCTION_LINES_MAX} lines, but LONG_FUNCTIONS is \
-                 {LONG_FUNCTIONS}: split the new one, or lower the number",
-                long.len()
-            ),
-        });
-        findings.extend(long);
-    }
+    findings.extend(unused.into_iter().map(|(line, entry)| Finding {
+        path: LONG_FUNCTIONS.to_owned(),
+        line,
+        what: format!("`{entry}` is not a long function: remove the line"),
+    }));
 }
 
 /// Table rows cannot be wrapped, so they are exempt.
@@ -54,8 +57,10 @@ fn wide_comments(file: &File) -> impl Iterator<Item = Finding> {
         })
 }
 
+/// The name of each long function, with its finding.
+///
 /// Relies on rustfmt: a function ends at the first `}` with the indentation of its `fn`.
-fn long_functions(file: &File) -> Vec<Finding> {
+fn long_functions(file: &File) -> Vec<(&str, Finding)> {
     let lines: Vec<&str> = file.production_text().lines().collect();
     let mut long = Vec::new();
     for (start, line) in lines.iter().enumerate() {
@@ -65,9 +70,10 @@ fn long_functions(file: &File) -> Vec<Finding> {
                 .iter()
                 .any(|it| word.starts_with(it))
         };
-        if code.split(' ').find(|word| !is_qualifier(word)) != Some("fn") {
+        let mut words = code.split(' ').skip_while(is_qualifier);
+        let (Some("fn"), Some(signature)) = (words.next(), words.next()) else {
             continue;
-        }
+        };
         let indentation = &line[..line.len() - code.len()];
         let is_end = |line: &&str| {
             let rest = line.strip_prefix(indentation);
@@ -75,7 +81,10 @@ fn long_functions(file: &File) -> Vec<Finding> {
         };
         let length = lines[start..].iter().position(is_end).unwrap_or(0) + 1;
         if length > FUNCTION_LINES_MAX {
-            long.push(file.finding(start + 1, format!("the function has {length} lines")));
+            let name = signature.split(['(', '<']).next().unwrap_or_default();
+            let what =
+                format!("`{name}` has {length} lines: split it (at most {FUNCTION_LINES_MAX})");
+            long.push((name, file.finding(start + 1, what)));
         }
     }
     long
@@ -93,15 +102,36 @@ mod tests {
         assert_eq!(lines, [2]);
     }
 
+    fn function(name: &str, lines: usize) -> String {
+        format!("pub fn {name}() {{\n{}}}\n", "    g();\n".repeat(lines - 2))
+    }
+
+    fn places(source: &str, list: &str) -> Vec<String> {
+        let files = [File::new("a.rs", source), File::new(LONG_FUNCTIONS, list)];
+        let mut found = Vec::new();
+        check(&files, &mut found);
+        let place = |found: &Finding| format!("{}:{}", found.path, found.line);
+        found.iter().map(place).collect()
+    }
+
     #[test]
     fn function_of_more_than_70_lines_is_found() {
-        let function =
-            |lines: usize| format!("pub fn f() {{\n{}}}\n", "    g();\n".repeat(lines - 2));
-        let text = ["fn declared();\n".to_owned(), function(70), function(71)].concat();
-        let found = long_functions(&File::new("a.rs", &text));
+        let text = "fn declared();\n".to_owned() + &function("f", 70) + &function("g", 71);
+        assert_eq!(places(&text, ""), ["a.rs:72"]);
+    }
+
+    #[test]
+    fn entry_exempts_one_function_of_its_name() {
         assert_eq!(
-            found.iter().map(|found| found.line).collect::<Vec<_>>(),
-            [72]
+            places(&function("f<T>", 71).repeat(2), "a.rs f"),
+            ["a.rs:72"]
         );
+    }
+
+    #[test]
+    fn split_function_does_not_make_room_for_another() {
+        let text = function("old", 70) + &function("new", 71);
+        let stale = format!("{LONG_FUNCTIONS}:1");
+        assert_eq!(places(&text, "a.rs old"), ["a.rs:71", &stale]);
     }
 }

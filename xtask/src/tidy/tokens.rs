@@ -1,4 +1,6 @@
 //! Splits Rust source into token trees, without its comments, literals and test code.
+//!
+//! The strings of a `serde` attribute are read as code, because they name functions and types.
 
 /// A token and the line on which it starts.
 #[derive(Debug)]
@@ -16,7 +18,7 @@ pub(super) fn production_tokens(source: &str) -> Vec<Token<'_>> {
         rest: source,
         line: 1,
     }
-    .group()
+    .group(false)
 }
 
 /// The text of the token at `index`; empty after the last token.
@@ -31,11 +33,15 @@ struct Lexer<'a> {
 
 impl<'a> Lexer<'a> {
     /// Reads up to the bracket that closes the current group, or to the end of the source.
-    fn group(&mut self) -> Vec<Token<'a>> {
-        let mut tokens = Vec::new();
+    fn group(&mut self, in_serde: bool) -> Vec<Token<'a>> {
+        let mut tokens: Vec<Token<'a>> = Vec::new();
         while let Some(first) = self.rest.chars().next() {
             if let Some(len) = ignored_len(self.rest) {
-                self.take(len);
+                let (line, text) = (self.line, self.take(len));
+                if in_serde && text.starts_with(['"', 'r']) {
+                    let rest = text.trim_start_matches('r').trim_matches(['#', '"']);
+                    tokens.extend(Lexer { rest, line }.group(false));
+                }
                 continue;
             }
             let len = match word_len(self.rest) {
@@ -44,8 +50,9 @@ impl<'a> Lexer<'a> {
                 len => len,
             };
             let (line, text) = (self.line, self.take(len));
+            let follows_serde = tokens.last().is_some_and(|last| last.text == "serde");
             let children = match text {
-                "(" | "[" | "{" => self.group(),
+                "(" | "[" | "{" => self.group(in_serde || follows_serde),
                 ")" | "]" | "}" => break,
                 _ => Vec::new(),
             };

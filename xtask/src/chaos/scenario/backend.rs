@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::simulator::{Config, Scenario, Server};
-use crate::chaos::{host::Host, node::Address};
+use crate::{chaos::node::Address, host::Host};
 
 const CLUSTER_ID: &str = "Y2hhb3Mtc2NlbmFyaW8tMQ";
 const RACK_AWARE_SELECTOR: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";

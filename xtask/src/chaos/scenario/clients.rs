@@ -13,7 +13,7 @@ use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 
 use super::{child::Child, file_error, simulator::Scenario};
-use crate::{chaos::host::Host, interop::InteropPaths, process::Failure};
+use crate::{host::Host, paths::InteropPaths, process::Failure};
 
 /// The range of producer and consumer numbers of one client, and of one of its processes.
 const NUMBERS_PER_CLIENT: usize = 1_000_000;

@@ -3,7 +3,7 @@
 use std::{fmt, fs, path::PathBuf, time::Duration};
 
 use super::network::{Connects, Latency, LinkState, Links};
-use crate::chaos::host::Lan;
+use crate::host::Lan;
 
 /// `ss -K` succeeds even if the kernel cannot destroy sockets, so this checks its effect.
 const DESTROY_A_SOCKET: &str = "\

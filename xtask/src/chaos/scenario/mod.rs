@@ -35,7 +35,7 @@ use self::{
 };
 use crate::{
     broker,
-    interop::InteropPaths,
+    paths::InteropPaths,
     process::{self, Failure, cargo, root},
     sim,
 };

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::chaos::host::BLACK_HOLE_MAC;
+use crate::host::BLACK_HOLE_MAC;
 
 /// The rate of a link that has a delay but no bandwidth limit: 10 Gbit/s.
 const UNLIMITED_BYTES_PER_SECOND: u64 = 1_250_000_000;

@@ -25,10 +25,8 @@ use super::{
 };
 use crate::{
     broker,
-    chaos::{
-        host::{Host, Lan},
-        node::Address,
-    },
+    chaos::node::Address,
+    host::{Host, Lan},
     process::Failure,
 };
 

@@ -22,14 +22,14 @@ const NO_LOG_FLUSH: u32 = 2;
 /// Size of a disk image. The image is a sparse file.
 const DISK_BYTES: u64 = 16 << 30;
 /// An unused Ethernet address. Frames sent to it are dropped silently.
-pub(super) const BLACK_HOLE_MAC: &str = "02:00:00:00:00:01";
+pub(crate) const BLACK_HOLE_MAC: &str = "02:00:00:00:00:01";
 
 /// A host with its own address and, optionally, its own disk.
 pub(crate) struct Host {
     /// Holds the namespaces until its standard input is closed.
     holder: Child,
     /// Its address in [`Lan`].
-    pub(super) address: String,
+    pub(crate) address: String,
     /// The network interface that connects to the other hosts.
     device: &'static str,
     disk: Option<Disk>,
@@ -78,7 +78,7 @@ impl Host {
     }
 
     /// Builds a command that runs on this host, in its root directory.
-    pub(super) fn command(&self, program: impl AsRef<OsStr>) -> Command {
+    pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = dependent("nsenter");
         command.args(["--target", &self.holder.id().to_string()]);
         command.args(["--net", "--mount"]).arg(program);
@@ -87,7 +87,7 @@ impl Host {
 
     /// Like [`Host::command`], for a program that starts further processes. A PID namespace ends
     /// them together with it.
-    pub(super) fn command_with_descendants(&self, program: impl AsRef<OsStr>) -> Command {
+    pub(crate) fn command_with_descendants(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = self.command("unshare");
         command.args(["--pid", "--mount-proc", "--kill-child"]);
         command.arg(program);
@@ -95,7 +95,7 @@ impl Host {
     }
 
     /// Builds a command that runs on `host`, or locally if there is none.
-    pub(super) fn command_on(host: Option<&Self>, program: impl AsRef<OsStr>) -> Command {
+    pub(crate) fn command_on(host: Option<&Self>, program: impl AsRef<OsStr>) -> Command {
         match host {
             Some(host) => host.command(program),
             None => dependent(program),
@@ -138,7 +138,7 @@ impl Host {
     }
 
     /// Runs a command on this host with `input` on its standard input. The error has its message.
-    pub(super) fn feed(&self, words: &[&str], input: &str) -> Result<(), Failure> {
+    pub(crate) fn feed(&self, words: &[&str], input: &str) -> Result<(), Failure> {
         let line = words.join(" ");
         let failed = |error| Failure::Start(line.clone(), error);
         let mut command = self.command(words[0]);
@@ -158,7 +158,7 @@ impl Host {
     }
 
     /// Starts or stops dropping all packets from this host to `other`.
-    pub(super) fn drop_packets_to(&self, other: &Self, enabled: bool) {
+    pub(crate) fn drop_packets_to(&self, other: &Self, enabled: bool) {
         let (to, device) = (&other.address, self.device);
         self.try_run(&match enabled {
             true => {
@@ -169,7 +169,7 @@ impl Host {
     }
 
     /// Limits the host's outbound rate to `megabits` per second, or removes the limit.
-    pub(super) fn limit_rate(&self, megabits: Option<u64>) {
+    pub(crate) fn limit_rate(&self, megabits: Option<u64>) {
         let device = self.device;
         self.try_run(&match megabits {
             Some(rate) => format!(
@@ -206,7 +206,7 @@ impl Host {
     }
 
     /// Shuts the file system down, so that nothing more reaches the disk.
-    pub(super) fn cut_power(&self) -> Result<(), Failure> {
+    pub(crate) fn cut_power(&self) -> Result<(), Failure> {
         let Some(disk) = &self.disk else {
             return Ok(());
         };
@@ -222,7 +222,7 @@ impl Host {
 
     /// Discards the disk's page cache after [`Host::cut_power`]. No process may have a file open on
     /// the disk.
-    pub(super) fn remount(&self) -> Result<(), Failure> {
+    pub(crate) fn remount(&self) -> Result<(), Failure> {
         let Some(disk) = &self.disk else {
             return Ok(());
         };
@@ -269,20 +269,20 @@ impl Drop for Host {
 }
 
 /// A network of hosts. The clients' host also holds the bridge.
-pub(super) struct Lan {
-    pub(super) clients: Host,
-    pub(super) nodes: Vec<Host>,
+pub(crate) struct Lan {
+    pub(crate) clients: Host,
+    pub(crate) nodes: Vec<Host>,
 }
 
 impl Lan {
     /// Creates one node per entry of `dirs`, with its disk image there. Returns `None` if the
     /// process lacks the privileges.
-    pub(super) fn new(dirs: &[PathBuf]) -> Option<Self> {
+    pub(crate) fn new(dirs: &[PathBuf]) -> Option<Self> {
         Self::with_diskless(dirs, 0)
     }
 
     /// Like [`Lan::new`], followed by `diskless` nodes without a disk.
-    pub(super) fn with_diskless(dirs: &[PathBuf], diskless: usize) -> Option<Self> {
+    pub(crate) fn with_diskless(dirs: &[PathBuf], diskless: usize) -> Option<Self> {
         let clients = Host::new("10.77.0.1".into(), "lan")?;
         let run_all = |host: &Host, all: &[String]| all.iter().all(|line| host.try_run(line));
         let bridge = [
