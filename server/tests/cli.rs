@@ -578,6 +578,9 @@ fn a_cluster_is_described_with_its_nodes_and_its_leader() {
 
 #[test]
 fn released_flags_are_accepted() {
-    let released = include_str!("fixtures/released/flags.txt");
+    let released = concat!(
+        include_str!("fixtures/released/flags.txt"),
+        include_str!("fixtures/cb0bf6a7/flags.txt")
+    );
     released_flags::assert_flags_exist(env!("CARGO_BIN_EXE_ottla"), released);
 }

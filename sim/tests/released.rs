@@ -1,4 +1,4 @@
-//! The flags and scenario files of commit 1f233dd keep working.
+//! The flags and scenario files of commits 1f233dd and cb0bf6a7 keep working.
 
 #![cfg(madsim)]
 
@@ -9,15 +9,22 @@ use ottla_sim::scenario::Scenario;
 
 #[test]
 fn released_flags_are_accepted() {
-    let released = include_str!("fixtures/released-flags.txt");
+    let released = concat!(
+        include_str!("fixtures/released-flags.txt"),
+        include_str!("fixtures/cb0bf6a7-flags.txt")
+    );
     released_flags::assert_flags_exist(env!("CARGO_BIN_EXE_ottla-sim"), released);
 }
 
 #[test]
 fn released_scenario_files_are_accepted() {
-    let files = include_str!("fixtures/released-scenarios.txt").split("#: ");
+    let files = concat!(
+        include_str!("fixtures/released-scenarios.txt"),
+        include_str!("fixtures/cb0bf6a7-scenarios.txt")
+    )
+    .split("#: ");
     let files: Vec<_> = files.filter_map(|file| file.split_once('\n')).collect();
-    assert_eq!(files.len(), 98);
+    assert_eq!(files.len(), 129);
     for (name, text) in files {
         if let Err(error) = Scenario::from_toml(text) {
             panic!("{name}: {error}");

@@ -19,6 +19,7 @@
 mod bad_input;
 mod bounds;
 mod broker;
+mod buckets;
 mod cluster;
 mod config_file;
 mod console;
@@ -39,5 +40,6 @@ mod security_settings;
 mod services;
 mod stored_trust;
 mod upgrade;
+mod upgrade_cb0bf6a7;
 mod voters;
 mod zero_copy;

@@ -52,7 +52,7 @@ fn fails(dir: &Path, line: &str) -> String {
 }
 
 /// Repeats a command until it succeeds and prints `expected`.
-fn eventually(dir: &Path, line: &str, expected: &str) -> String {
+pub(crate) fn eventually(dir: &Path, line: &str, expected: &str) -> String {
     let repeat = |io: real::RealIo| async move {
         let deadline = io.now().monotonic.after(Duration::from_secs(120));
         loop {

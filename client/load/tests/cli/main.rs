@@ -54,6 +54,9 @@ fn snapshot(directory: &Path) -> BTreeMap<String, Vec<u8>> {
 
 #[test]
 fn released_flags_are_accepted() {
-    let released = include_str!("../fixtures/released-flags.txt");
+    let released = concat!(
+        include_str!("../fixtures/released-flags.txt"),
+        include_str!("../fixtures/cb0bf6a7-flags.txt")
+    );
     released_flags::assert_flags_exist(env!("CARGO_BIN_EXE_ottla-load"), released);
 }
