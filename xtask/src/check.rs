@@ -1,6 +1,7 @@
-//! `cargo xtask check`: formatting, clippy and rustdoc. Warnings are errors.
+//! `cargo xtask check`: formatting, clippy, the released API and rustdoc. Warnings are errors.
 
 use crate::{
+    compat,
     process::{self, Failure, cargo},
     sim,
 };
@@ -17,20 +18,27 @@ pub(crate) fn run() -> Result<(), Failure> {
         "warnings",
     ]))?;
     sim::run(&["clippy".to_owned()])?;
-    docs(&[])
+    compat::check()?;
+    docs(&["--all".to_owned()])
 }
 
-/// `cargo xtask docs`: builds the documentation of all crates. `--open` opens it in a browser.
+/// `cargo xtask docs`: documents the crates that are meant for users; the others have
+/// `doc = false`. `--all` adds those, and private items. `--open` opens a browser.
 pub(crate) fn docs(arguments: &[String]) -> Result<(), Failure> {
-    if arguments.iter().any(|argument| argument != "--open") {
-        return Err(Failure::Usage("usage: cargo xtask docs [--open]"));
+    let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
+    if arguments.iter().any(|it| it != "--open" && it != "--all") {
+        return Err(Failure::Usage("usage: cargo xtask docs [--all] [--open]"));
     }
+    // Selecting targets overrides `doc = false`. Only one library named `ottla` fits.
+    let targets = match has("--all") {
+        true => "--exclude=ottla --lib --bin=xtask --bin=ottla-load --document-private-items",
+        false => "--exclude=xtask --exclude=ottla-load",
+    };
     let mut doc = cargo();
-    doc.args([
-        "doc",
-        "--workspace",
-        "--no-deps",
-        "--document-private-items",
-    ]);
-    process::run(doc.args(arguments).env("RUSTDOCFLAGS", "-D warnings"))
+    doc.args(["doc", "--workspace", "--no-deps"])
+        .args(targets.split(' '));
+    process::run(
+        doc.args(has("--open").then_some("--open"))
+            .env("RUSTDOCFLAGS", "-D warnings"),
+    )
 }

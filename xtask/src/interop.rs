@@ -16,25 +16,28 @@
 mod clocks;
 mod jobs;
 mod picture;
+#[cfg(test)]
+mod tests;
 
 use std::{
     env, fmt, fs,
     io::{BufRead, BufReader},
     panic::resume_unwind,
-    path::{Path, PathBuf},
+    path::Path,
     process::{Command, Output, Stdio},
     thread,
 };
 
 use crate::{
-    compat,
+    paths::InteropPaths,
     process::{Failure, apt_get, cargo, root, run},
-    sim,
-    test::test_without_loader,
+    rotation, sim,
+    test::test_workspace,
 };
 use clocks::Clocks;
 
-const USAGE: &str = "usage: cargo xtask interop [--against ADDRESS | --install] [--full | SUITE...]
+const USAGE: &str = "usage: cargo xtask interop [--against ADDRESS | --install] [--rotate N] [--full | SUITE...]
+--rotate N adds N of the slow suites, chosen by the commit
 suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, procedures, rebalance, takeover, security, authorization, secure-takeover, compaction, compacted-readers, transactions, groups, group-errors, monitoring, console, dev-examples, dev-faults, kills, power-loss, picture, loader, hadoop, lake, tiered";
 
 const SUITES: [&str; 33] = [
@@ -73,7 +76,7 @@ const SUITES: [&str; 33] = [
     LOADER,
 ];
 
-/// The suites that run only with `--full` or by name. CI has no time for them.
+/// The suites that run only with `--full` or `--rotate`, or by name.
 const SLOW: [&str; 22] = [
     TIERED,
     POWER_LOSS,
@@ -99,7 +102,12 @@ const SLOW: [&str; 22] = [
     CONFIGS,
 ];
 
-/// Runs the tests of `ottla-load`, which `cargo xtask test` does not build.
+/// The slow suites that no other command covers.
+pub(crate) fn slow_suites() -> Vec<&'static str> {
+    SLOW.into_iter().filter(|suite| *suite != LOADER).collect()
+}
+
+/// Runs the tests of `ottla-load`, as `cargo xtask test --full` does.
 const LOADER: &str = "loader";
 
 /// Loads topics into a real HDFS.
@@ -230,7 +238,7 @@ pub(crate) fn interop(arguments: &[String]) -> Result<(), Failure> {
     }
     let needs_broker = suites
         .iter()
-        .any(|suite| ![WIRE, PICTURE, LOADER, TIERED].contains(suite));
+        .any(|suite| ![WIRE, PICTURE, LOADER].contains(suite));
     let builds_broker = needs_broker && against.is_none();
     let runs_pages = against.is_none() && suites.contains(&QUICKSTART);
     let builds_loader = runs_pages || suites.contains(&HADOOP) || suites.contains(&LAKE);
@@ -246,29 +254,12 @@ pub(crate) fn interop(arguments: &[String]) -> Result<(), Failure> {
         built.join().unwrap_or_else(|panic| resume_unwind(panic))?;
         installed
     })?;
-    if suites.contains(&TIERED) && against.is_none() {
-        // A second release build would take longer than the suite.
-        let words = [
-            "build",
-            "--package",
-            "ottla",
-            "--features",
-            "cloud",
-            "--target-dir",
-        ];
-        run(cargo().args(words).arg(root().join("target/cloud")))?;
-    }
     let mut tally = Tally::default();
     if suites.contains(&WIRE) {
         paths.wire(&mut tally)?;
     }
     if suites.contains(&PICTURE) {
         paths.picture(&mut tally)?;
-    }
-    if against.is_none() && arguments.iter().any(|it| it == "--full") {
-        // Building the checker takes five minutes, which CI does not have.
-        let outcome = compat::check().map_err(|failure| failure.to_string());
-        tally.count("released_api_is_intact", outcome);
     }
     let jobs = jobs::of(&suites, against.is_some());
     paths.run_jobs(&jobs, against.as_deref(), &mut tally)?;
@@ -302,7 +293,7 @@ fn kills(binary: &Path, tally: &mut Tally) {
         ),
     ];
     for (target, name) in checks {
-        let output = test_without_loader()
+        let output = test_workspace(true)
             .args(["--test", target, name, "--", "--nocapture"])
             .env("OTTLA_BINARY", binary)
             .env("OTTLA_KILLS", KILL_COUNT)
@@ -331,8 +322,7 @@ fn kills(binary: &Path, tally: &mut Tally) {
 /// Builds the programs under test. The loader is a debug build, because a release build takes four
 /// more minutes and only `cargo xtask bench` needs its speed.
 ///
-/// The two builds run concurrently in their profiles' directories. Half of the broker's release
-/// build is one compilation unit, which uses only one processor.
+/// The two builds run concurrently in their profiles' directories.
 fn build(broker: bool, loader: bool, simulator: bool) -> Result<(), Failure> {
     let build = |enabled: bool, args: &[&str]| match enabled {
         true => run(cargo().arg("build").args(args)),
@@ -381,13 +371,19 @@ fn parse(arguments: &[String]) -> Result<Options, Failure> {
         only_install: false,
         suites: Vec::new(),
     };
-    let mut arguments = arguments.iter();
+    let (mut arguments, mut rotated) = (arguments.iter(), Vec::new());
     while let Some(argument) = arguments.next() {
         match argument.as_str() {
             "--against" => {
                 options.against = Some(arguments.next().ok_or(Failure::Usage(USAGE))?.clone());
             }
             "--full" => options.suites.extend(SUITES),
+            "--rotate" => {
+                let count = arguments.next().and_then(|text| text.parse().ok());
+                let count = count.ok_or(Failure::Usage(USAGE))?;
+                rotated = rotation::window(&slow_suites(), count, rotation::commit()?);
+                println!("-- the slow suites of this commit: {}", rotated.join(" "));
+            }
             "--install" => options.only_install = true,
             name => {
                 let known = SUITES.iter().find(|suite| **suite == name);
@@ -401,6 +397,8 @@ fn parse(arguments: &[String]) -> Result<Options, Failure> {
             .filter(|suite| !SLOW.contains(suite))
             .collect();
     }
+    rotated.retain(|suite| !options.suites.contains(suite));
+    options.suites.extend(rotated);
     Ok(options)
 }
 
@@ -452,24 +450,7 @@ impl Tally {
     }
 }
 
-/// The directories of the interop clients' sources and installations.
-#[derive(Clone, Debug)]
-pub(crate) struct InteropPaths {
-    sources: PathBuf,
-    installed: PathBuf,
-}
-
 impl InteropPaths {
-    pub(crate) fn new() -> Result<Self, Failure> {
-        let installed = root().join("target/interop");
-        fs::create_dir_all(&installed)
-            .map_err(|error| Failure::Start(installed.display().to_string(), error))?;
-        Ok(Self {
-            sources: root().join("xtask/interop"),
-            installed,
-        })
-    }
-
     /// Installs the Debian packages that `suites` need.
     fn install_packages(suites: &[&str]) -> Result<(), Failure> {
         let includes = |suite: &str| suites.contains(&suite);
@@ -572,21 +553,6 @@ impl InteropPaths {
         Ok(())
     }
 
-    /// The directory for broker data and installed clients.
-    pub(crate) fn installed(&self) -> &Path {
-        &self.installed
-    }
-
-    /// The directory of the interop suites' sources.
-    pub(crate) fn sources(&self) -> &Path {
-        &self.sources
-    }
-
-    /// The script that runs Kafka's tools.
-    pub(crate) fn kafka(&self) -> PathBuf {
-        self.sources.join("kafka")
-    }
-
     /// Compares the tables and codecs with the schemas and classes in Kafka's jars.
     fn wire(&self, tally: &mut Tally) -> Result<(), Failure> {
         tally.print(format_args!("-- {WIRE}"));
@@ -603,7 +569,7 @@ impl InteropPaths {
             .output()
             .map_err(failed)?;
         tally.count("message_tables_match_kafka_schemas", to_result(&compared));
-        let written = test_without_loader()
+        let written = test_workspace(true)
             .args(["--lib", "kafka_reads_and_writes_the_same_bytes"])
             .args(["--", "--ignored"])
             .env("KAFKA_LIBS", &libs)

@@ -7,6 +7,7 @@
 
 use std::{env, process::ExitCode};
 
+mod all;
 mod bench;
 mod broker;
 mod chaos;
@@ -15,10 +16,13 @@ mod compat;
 mod counts;
 mod dist;
 mod fuzz;
+mod host;
 mod interop;
 mod lint;
 mod mutants;
+mod paths;
 mod process;
+mod rotation;
 mod sim;
 mod test;
 mod tidy;
@@ -26,24 +30,31 @@ mod tidy;
 const USAGE: &str = "\
 usage: cargo xtask COMMAND
 
-  test      all tests except those of ottla-load, including a bounded simulator run
-            --seeds N     number of simulator seeds (200)
-            --quick       skip the slowest scenarios
+  test      the tests, most scenarios and a few seeds of the simulator
+            --full        also the tests of ottla-load, the slow scenarios and more seeds
+            --seeds N     number of simulator seeds (20, or 200 with --full)
+            --from SEED   the first seed: a number (1), or `commit`
+            --only PART   workspace, simulator, scenarios, applications, seeds or cloud
+            --quick       skip the slow scenarios even with --full
             --no-sim      skip the simulator
             NAME...       only the tests and scenarios whose names contain NAME
+            MODULE::      only the unit tests of a module, such as log::cleaner::
+  all       every test and check; it takes hours, and continues after a failure
+            [--list] [--resume] [--skip STEP] [STEP...]
   bench     Ottla and Apache Kafka side by side
             [--against kafka,klite] [--rows ROW,...] [--pairs N] [--json FILE] [--write] [--list]
   counts    instructions, allocations, copies, system calls and disk operations, each within its limit
             [--only GROUP,...] [--write REASON]
-  check     formatting, clippy and docs, warnings denied
-  compat    compare the public API with the first release (part of interop --full) [--install]
+  check     formatting, clippy, compat and docs, warnings denied
+  compat    programs written for each release still compile [--record COMMIT]
   lint      linters and type checkers for Python, JavaScript and Go
   interop   a release build driven by real clients and Apache Kafka's tools
+            [--rotate N] [--full | SUITE...]
   chaos     kills, network partitions and power loss on three nodes; checks for data loss
             [--time SECONDS] [--records N] [--rate N] [--seed N]
             or one scenario in the simulator, on Ottla and on Apache Kafka, side by side
             --scenario FILE [--against kafka] [--seed N] [--dry-run]
-  docs      the documentation of all crates, warnings denied [--open]
+  docs      the documentation of the crates for users, warnings denied [--all] [--open]
   fuzz      libFuzzer on the parsers of untrusted input
             [--time SECONDS] [TARGET...]
   dist      the tests, then a release archive of static binaries in target/dist/
@@ -64,8 +75,8 @@ fn main() -> ExitCode {
         "bench" => bench::run(&rest),
         "counts" => counts::run(&rest),
         "check" => check::run(),
-        "compat" if rest == ["--install"] => compat::install().map(drop),
-        "compat" => compat::check(),
+        "all" => all::run(&rest),
+        "compat" => compat::run(&rest),
         "lint" => lint::lint(),
         "docs" => check::docs(&rest),
         "fuzz" => fuzz::fuzz(&rest),

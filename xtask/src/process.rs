@@ -94,6 +94,16 @@ pub(crate) fn output(command: &mut Command) -> Result<String, Failure> {
     }
 }
 
+/// The name of the package that a JSON message of cargo is about. Target names are not unique: two
+/// libraries are called `ottla`.
+pub(crate) fn package_of(message: &serde_json::Value) -> &str {
+    let id = message["package_id"].as_str().unwrap_or_default();
+    let (source, version) = id.rsplit_once('#').unwrap_or_default();
+    // The id omits a name that equals the directory's.
+    let dir = source.rsplit('/').next().unwrap_or_default();
+    version.split_once('@').map_or(dir, |(name, _)| name)
+}
+
 /// Installs system packages. `args` holds any `apt-get install` options, then the package names.
 pub(crate) fn apt_get(args: &[&str]) -> Result<(), Failure> {
     run(Command::new("apt-get").args(["update", "-q"]))?;

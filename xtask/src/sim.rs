@@ -45,10 +45,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
             programs::run(example(name).args(&arguments[2..]))
         }
         Some("clippy") => {
-            let mut cargo = cargo("clippy");
-            cargo.args(["--package", "ottla-sim", "--all-targets", "--no-deps"]);
-            cargo.args(&arguments[1..]).args(["--", "-D", "warnings"]);
-            programs::run(&mut cargo)
+            let arguments = [&["--all-targets".to_owned()], &arguments[1..]].concat();
+            programs::run(&mut clippy(&arguments))
         }
         _ => {
             let status = start(&build()?).args(arguments).status();
@@ -62,6 +60,14 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
             }
         }
     }
+}
+
+/// A command that lints the simulator. `arguments` are for cargo.
+pub(crate) fn clippy(arguments: &[impl AsRef<OsStr>]) -> Command {
+    let mut cargo = cargo("clippy");
+    cargo.args(["--package", "ottla-sim", "--no-deps"]);
+    cargo.args(arguments).args(["--", "-D", "warnings"]);
+    cargo
 }
 
 /// A command that builds and runs an example application. The caller adds its arguments.

@@ -1,5 +1,5 @@
-//! `cargo xtask test`: runs all tests except those of `ottla-load`, all scenarios, and a bounded
-//! fuzzing run of the simulator.
+//! `cargo xtask test`: runs the tests, the scenarios and a bounded fuzzing run of the simulator.
+//! What is slow to build or run needs `--full`.
 
 #![allow(
     clippy::print_stdout,
@@ -20,15 +20,35 @@ use std::{
 
 use crate::{
     process::{self, Failure, cargo, root},
-    sim,
+    rotation, sim,
 };
 
-const USAGE: &str = "usage: cargo xtask test [--seeds N] [--quick] [--no-sim] [NAME...]";
+const USAGE: &str = "\
+usage: cargo xtask test [--full] [--seeds N] [--from SEED] [--only PART] [--quick] [--no-sim]
+       cargo xtask test NAME...";
 
-/// Default number of seeds. They take a few minutes on two cores.
+/// The parts of a run, in order. `cloud` builds `ottla-io` again with that feature, which no binary
+/// uses, so it runs only by name.
+pub(crate) const PARTS: [&str; 6] = [
+    "workspace",
+    "simulator",
+    "scenarios",
+    "applications",
+    "seeds",
+    "cloud",
+];
+
+/// The default number of seeds with `--full`. They take a few minutes on two cores.
 const SEEDS: u32 = 200;
 
-/// The scenarios that `--quick` skips. Each takes over ten seconds, and together they take half of
+/// Without `--full`, one in this many seeds runs.
+const SEEDS_DIVISOR: u32 = 10;
+
+/// The simulator's unit tests are a second build of the whole crate, and need less time to run
+/// unoptimized than to optimize.
+const UNOPTIMIZED: &str = "--config=profile.sim.package.ottla-sim.opt-level=0";
+
+/// The scenarios that need `--full`. Each takes over ten seconds, and together they take half of
 /// the time of all.
 const SLOW_SCENARIOS: [&str; 18] = [
     "clean-stop-then-power-loss",
@@ -55,14 +75,14 @@ const SLOW_SCENARIOS: [&str; 18] = [
 /// the same history.
 const DETERMINISM_CHECK_INTERVAL: &str = "20";
 
-/// `cargo test` for all crates except the loader. The caller may add arguments. The loader's
-/// dependencies double the build time, so `cargo xtask interop hadoop` tests it instead.
+/// `cargo test` for all crates. The caller may add arguments. The loader's dependencies double the
+/// build time.
 ///
-/// Use this for a single test too. Building one crate alone selects different features and causes a
-/// rebuild.
-pub(crate) fn test_without_loader() -> Command {
+/// Use this for a single test too. Other crates select other features, which causes a rebuild.
+pub(crate) fn test_workspace(with_loader: bool) -> Command {
     let mut cargo = cargo();
-    cargo.args(["test", "--workspace", "--exclude", "ottla-load"]);
+    cargo.args(["test", "--workspace"]);
+    cargo.args((!with_loader).then_some("--exclude=ottla-load"));
     cargo
 }
 
@@ -86,38 +106,41 @@ fn is_slow(file: &Path) -> bool {
     SLOW_SCENARIOS.iter().any(|slow| name == *slow)
 }
 
-/// Runs the simulator's own tests. Its unit tests are a second build of the whole crate, and need
-/// less time to run unoptimized than to optimize.
+/// Runs the simulator's own tests.
 fn run_simulator_tests() -> Result<(), Failure> {
-    let unoptimized = "profile.sim.package.ottla-sim.opt-level=0";
-    sim::run(&["test", "--lib", "--config", unoptimized].map(str::to_owned))?;
+    sim::run(&["test", "--lib", UNOPTIMIZED].map(str::to_owned))?;
     sim::run(&["test", "--test", "*"].map(str::to_owned))
 }
 
-/// Runs each scenario in its own process, one per processor at a time. Stops at the first failure.
+/// Runs each scenario in its own process, one per processor at a time.
 fn run_scenarios(files: &[PathBuf]) -> Result<(), Failure> {
     let simulator = sim::build()?;
     let next = AtomicUsize::new(0);
-    let worker_loop = || -> Result<(), Failure> {
-        while let Some(file) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let result = run_scenario(&simulator, file);
-            if result.is_err() {
-                next.store(files.len(), Ordering::Relaxed);
-            }
-            result?;
-        }
-        Ok(())
+    let worker_loop = || -> Vec<String> {
+        let files = std::iter::from_fn(|| files.get(next.fetch_add(1, Ordering::Relaxed)));
+        let failures = files.filter_map(|file| run_scenario(&simulator, file).err());
+        failures.map(|failure| failure.to_string()).collect()
     };
-    thread::scope(|scope| {
+    let failed: Vec<String> = thread::scope(|scope| {
         let workers = thread::available_parallelism().map_or(1, NonZero::get);
         let workers: Vec<_> = (0..workers).map(|_| scope.spawn(worker_loop)).collect();
-        let mut results = workers
+        let results = workers
             .into_iter()
-            .map(|worker| worker.join().unwrap_or_else(|panic| resume_unwind(panic)));
-        results.try_for_each(|end| end)
-    })?;
-    println!("{} passed, 0 failed", files.len());
-    Ok(())
+            .flat_map(|worker| worker.join().unwrap_or_else(|panic| resume_unwind(panic)));
+        results.collect()
+    });
+    println!(
+        "{} passed, {} failed",
+        files.len() - failed.len(),
+        failed.len()
+    );
+    match failed.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::Found(format!(
+            "scenarios failed\n{}",
+            failed.join("\n")
+        ))),
+    }
 }
 
 /// Runs a scenario and then prints its output.
@@ -136,7 +159,7 @@ fn run_scenario(simulator: &Path, file: &Path) -> Result<(), Failure> {
 
 /// Runs the example applications in the simulator. The one with a deliberate bug must fail, and the
 /// others must pass.
-fn run_applications() -> Result<(), Failure> {
+fn run_applications(divisor: u32) -> Result<(), Failure> {
     let buggy = "commits_before_sending";
     // Hide the expected failure's output, which would look like a test failure.
     let failed = |error| Failure::Start(buggy.into(), error);
@@ -148,56 +171,87 @@ fn run_applications() -> Result<(), Failure> {
     }
     println!("-- {buggy}: its deliberate bug was detected");
     let others = [
-        ("commits_after_sending", "40"),
-        ("loading", "200"),
-        ("throttled_move", "4"),
+        ("commits_after_sending", 40_u32),
+        ("loading", 200),
+        ("throttled_move", 4),
     ];
     for (name, seeds) in others {
         println!("-- {name}");
-        process::run(sim::example(name).args(["--seeds", seeds]))?;
+        process::run(sim::example(name).args(["--seeds", &seeds.div_ceil(divisor).to_string()]))?;
     }
     Ok(())
 }
 
-/// Runs the tests, then the simulator.
-pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
-    let mut seeds = SEEDS;
-    let (mut sim, mut is_quick) = (true, false);
-    let mut names = Vec::new();
-    let mut arguments = arguments.iter();
+#[derive(Default)]
+struct Options<'a> {
+    is_full: bool,
+    is_quick: bool,
+    seeds: Option<u32>,
+    from: Option<u64>,
+    parts: Vec<&'a str>,
+    names: Vec<&'a str>,
+}
+
+fn parse(arguments: &[String]) -> Result<Options<'_>, Failure> {
+    let mut options = Options::default();
+    let mut arguments = arguments.iter().map(String::as_str);
     while let Some(argument) = arguments.next() {
-        match argument.as_str() {
-            "--no-sim" => sim = false,
-            "--quick" => is_quick = true,
-            "--seeds" => {
-                let given = arguments.next().and_then(|text| text.parse().ok());
-                seeds = given.ok_or(Failure::Usage(USAGE))?;
-            }
+        let mut value = || arguments.next().ok_or(Failure::Usage(USAGE));
+        match argument {
+            "--full" => options.is_full = true,
+            "--quick" => options.is_quick = true,
+            "--no-sim" => options.parts.push("workspace"),
+            "--only" => options.parts.push(value()?),
+            "--seeds" => options.seeds = Some(value()?.parse().or(Err(Failure::Usage(USAGE)))?),
+            "--from" => options.from = Some(rotation::seed(value()?, USAGE)?),
             option if option.starts_with('-') => return Err(Failure::Usage(USAGE)),
-            name => names.push(name),
+            name => options.names.push(name),
         }
     }
-    if !names.is_empty() {
-        return names.into_iter().try_for_each(named::run);
+    if options.parts.is_empty() {
+        options
+            .parts
+            .extend(PARTS.into_iter().filter(|part| *part != "cloud"));
     }
-    process::run(&mut test_without_loader())?;
-    if sim {
-        run_simulator_tests()?;
-        let mut scenarios = scenario_files()?;
-        scenarios.retain(|file| !(is_quick && is_slow(file)));
-        run_scenarios(&scenarios)?;
-        run_applications()?;
-        let seeds = seeds.to_string();
-        let fuzz = [
-            "fuzz",
-            "--seeds",
-            &seeds,
-            "--twice",
-            DETERMINISM_CHECK_INTERVAL,
-        ];
-        sim::run(&fuzz.map(str::to_owned))?;
+    Ok(options)
+}
+
+/// Runs `cargo xtask test ARGUMENTS`.
+pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
+    let options = parse(arguments)?;
+    if !options.names.is_empty() {
+        return options.names.into_iter().try_for_each(named::run);
     }
-    Ok(())
+    options
+        .parts
+        .iter()
+        .try_for_each(|part| run_part(part, &options))
+}
+
+fn run_part(part: &str, options: &Options<'_>) -> Result<(), Failure> {
+    let divisor = if options.is_full { 1 } else { SEEDS_DIVISOR };
+    match part {
+        "workspace" => process::run(test_workspace(options.is_full).arg("--no-fail-fast")),
+        "simulator" => run_simulator_tests(),
+        "scenarios" => {
+            let mut scenarios = scenario_files()?;
+            scenarios.retain(|file| (options.is_full && !options.is_quick) || !is_slow(file));
+            run_scenarios(&scenarios)
+        }
+        "applications" => run_applications(divisor),
+        "seeds" => {
+            let (seeds, from) = (
+                options.seeds.unwrap_or(SEEDS / divisor),
+                options.from.unwrap_or(1),
+            );
+            let twice = DETERMINISM_CHECK_INTERVAL;
+            let fuzz = format!("fuzz --from {from} --seeds {seeds} --twice {twice} --keep-going");
+            println!("-- cargo sim {fuzz}");
+            sim::run(&fuzz.split(' ').map(str::to_owned).collect::<Vec<_>>())
+        }
+        "cloud" => process::run(cargo().args(["test", "--package=ottla-io", "--features=cloud"])),
+        _ => Err(Failure::Usage(USAGE)),
+    }
 }
 
 #[cfg(test)]

@@ -173,6 +173,7 @@ PAGES = {
     "docs/loading.md": [load, spark, spark, None],
     # The bug that is planted on this page is planted by hand.
     "docs/simulation.md": [simulator, None, application],
+    "docs/simulation-reference.md": [None, None],
     # The first is a workflow for GitHub.
     "docs/ci.md": [None, simulator],
 }

@@ -114,7 +114,7 @@ pub(crate) fn dist(arguments: &[String]) -> Result<(), Failure> {
         }
     }
     if tests {
-        test::run(&[])?;
+        test::run(&["--full".to_owned()])?;
     }
     let archive = Release::new(root().join("target/dist"))?.make()?;
     if trial {

@@ -11,18 +11,21 @@ use std::{
 
 use super::{
     AUTHORIZATION, CLUSTER, COMPACTED_READERS, COMPACTION, CONFIGS, CONSOLE, DEV_EXAMPLES,
-    DEV_FAULTS, GROUP_ERRORS, GROUPS, HADOOP, InteropPaths, KAFKA_DIR, KILLS, LAKE, LOADER,
-    MONITORING, PICTURE, POWER_LOSS, SECURE_TAKEOVER, SECURITY, TAKEOVER, TIERED, TRANSACTIONS,
+    DEV_FAULTS, GROUP_ERRORS, GROUPS, HADOOP, KAFKA_DIR, KILLS, LAKE, LOADER, MONITORING, PICTURE,
+    POWER_LOSS, PROCEDURES, REBALANCE, SECURE_TAKEOVER, SECURITY, TAKEOVER, TIERED, TRANSACTIONS,
     Tally, WIRE, WITH_OWN_NODES, kills, loader,
 };
 use crate::{
     broker::Broker,
+    paths::InteropPaths,
     process::{Failure, root},
 };
 
 /// Suites that do not share a broker with others, in start order: the longest first.
-const ISOLATED: [&str; 22] = [
+const ISOLATED: [&str; 24] = [
     HADOOP,
+    PROCEDURES,
+    REBALANCE,
     LAKE,
     GROUPS,
     TRANSACTIONS,
@@ -102,10 +105,7 @@ impl InteropPaths {
         tally: &mut Tally,
     ) -> Result<(), Failure> {
         let first = suites.first().copied().unwrap_or_default();
-        let binary = root().join(match first {
-            TIERED => "target/cloud/debug/ottla",
-            _ => "target/release/ottla",
-        });
+        let binary = root().join("target/release/ottla");
         match (first, against) {
             _ if WITH_OWN_NODES.contains(&first) => {
                 let dir = self.installed.join(first);
@@ -135,6 +135,13 @@ impl InteropPaths {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn suite_with_its_own_nodes_shares_no_job() {
+        for suite in WITH_OWN_NODES {
+            assert_eq!(of(&["python", suite], false), [["python"], [suite]]);
+        }
+    }
 
     #[test]
     fn suites_that_share_a_broker_are_one_job_and_the_others_one_each() {

@@ -235,16 +235,18 @@ mod tests {
                         .any(|path| contains(&root().join(path), &format!("\"{invariant}\"")));
                 assert!(known, "{name}: unknown invariant {invariant}");
             }
-            if let Some(Test { path, .. }) = &mutant.test {
+            if let Some(Test { path, package }) = &mutant.test {
                 let function = path.rsplit("::").next().unwrap_or(path);
-                let (package, _) = mutant
+                let (dir, _) = mutant
                     .file
                     .rsplit_once("src/")
                     .expect("the file is in a crate");
-                let exists = contains(
-                    &root().join(package).join("src"),
-                    &format!("fn {function}("),
+                let (manifest, line) = (
+                    root().join(dir).join("Cargo.toml"),
+                    format!("[package]\nname = \"{package}\""),
                 );
+                assert!(contains(&manifest, &line), "{name}: {dir} is not {package}");
+                let exists = contains(&root().join(dir).join("src"), &format!("fn {function}("));
                 assert!(exists, "{name}: unknown test {path}");
             }
         }

@@ -40,7 +40,10 @@ use self::{
     table::Table,
     tree::Tree,
 };
-use crate::process::{Failure, root};
+use crate::{
+    process::{Failure, root},
+    rotation,
+};
 
 const USAGE: &str = "\
 usage: cargo xtask mutants [OPTION...] [NAME...]
@@ -61,7 +64,7 @@ build. Invariants in parentheses caught a mutant but are not the ones that its f
   --mechanical N also run N generated mutants: a negated condition, a dropped statement or a
                  shifted bound; implies --random-only
   --sample-seed N
-                 choose another sample for --sample and --mechanical (1)
+                 choose another sample for --sample and --mechanical: a number (1), or `commit`
   --jobs N       run N processes concurrently (one per core)
   --no-shrink    do not shrink failures
   --shrink-seconds N
@@ -255,7 +258,7 @@ fn parse(arguments: &[String]) -> Result<Options, Failure> {
             }
             "--cpu-seconds" => options.fuzz.random_only = Some(value().and_then(number)?),
             "--sample" => options.sample = value().and_then(number)? as usize,
-            "--sample-seed" => options.sample_seed = Some(value().and_then(number)?),
+            "--sample-seed" => options.sample_seed = Some(rotation::seed(value()?, USAGE)?),
             "--mechanical" => {
                 options.mechanical = value().and_then(number)? as usize;
                 options

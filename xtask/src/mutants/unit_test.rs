@@ -11,7 +11,7 @@ use super::{
     runner::{Executable, RUN_SECONDS_MAX, Verdict, first_error},
     tree::Tree,
 };
-use crate::{process::Failure, sim};
+use crate::process::{Failure, package_of};
 
 /// Builds the package's tests with only this mutant, and runs the test that should fail.
 pub(super) fn try_one(tree: &Tree, mutant: &Mutant, test: &Test) -> Result<Verdict, Failure> {
@@ -69,5 +69,10 @@ pub(super) fn cargo_build<'a>(
 
 /// Finds a package's unit tests in the output of [`cargo_build`].
 pub(super) fn executable(output: &Output, package: &str) -> Result<PathBuf, Failure> {
-    sim::executable(output, &package.replace('-', "_"))
+    String::from_utf8_lossy(&output.stdout)
+        .lines()
+        .flat_map(serde_json::from_str::<serde_json::Value>)
+        .filter(|message| package_of(message) == package)
+        .find_map(|message| message["executable"].as_str().map(PathBuf::from))
+        .ok_or_else(|| Failure::Found(format!("cargo built no tests of {package}")))
 }
