@@ -17,7 +17,7 @@ use crate::dispatch::advertised;
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/compatibility.md");
 
 const MARKER: &str = "<!-- The rest of this page is generated: \
-                      OTTLA_UPDATE_DOCS=1 cargo test -p ottla --lib documented -->\n";
+                      OTTLA_UPDATE_DOCS=1 cargo test -p ottla-broker --lib documented -->\n";
 
 fn list<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let names: Vec<_> = names.into_iter().map(|name| format!("`{name}`")).collect();
