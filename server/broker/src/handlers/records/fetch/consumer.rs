@@ -12,7 +12,6 @@ use super::{
     response::{self, PartitionResponse},
 };
 use crate::{
-    broker::Broker,
     handlers::{fan_out::fan_out, records::leader_hints},
     storage::Isolation,
 };
@@ -40,6 +39,7 @@ pub(super) async fn handle<I: Io>(fetch: &Fetch<'_, I>) -> FetchResponse {
     let permit = read::wait_and_reserve(broker, &broker.response_memory, limits, &fetches).await;
     let files = fetch.context.connection.client.files.capacity();
     let (max_bytes, reading) = (limits.max_bytes, broker.io.now().monotonic);
+    let was_leased = broker.metadata.status.is_leased(reading);
     let mut results =
         read::read_all(&fetches, max_bytes, permit, files, PartitionResponse::new).await;
     let took = broker.io.now().monotonic.since(reading);
@@ -50,7 +50,7 @@ pub(super) async fn handle<I: Io>(fetch: &Fetch<'_, I>) -> FetchResponse {
             partition.count_fetched(records);
         }
     }
-    check_errors(fetch, &fetches, &mut results).await;
+    check_errors(fetch, &fetches, &mut results, was_leased).await;
     let mut response = response::build(fetch, results);
     leader_hints::add_to_fetch(broker, fetch.context, &mut response);
     response
@@ -66,17 +66,19 @@ pub(super) fn visibility<I: Io>(fetch: &Fetch<'_, I>) -> Visibility {
     }
 }
 
-/// Delays or replaces the errors to which a consumer would react badly.
+/// Delays or replaces the errors to which a consumer would react badly. `was_leased` is from before
+/// the read: a lease that was regained since says nothing about its result.
 pub(super) async fn check_errors<I: Io>(
     fetch: &Fetch<'_, I>,
     fetches: &[PartitionFetch<I>],
     results: &mut [PartitionResponse],
+    was_leased: bool,
 ) {
     if only_storage_errors(results) {
         let backoff = fetch.limits().max_wait.min(STORAGE_ERROR_BACKOFF);
         fetch.broker.io.sleep(backoff).await;
     }
-    confirm_leader_before_out_of_range(fetch.broker, fetches, results).await;
+    confirm_leader_before_out_of_range(was_leased, fetches, results).await;
 }
 
 /// Whether the results have no records and at least one storage error.
@@ -91,11 +93,10 @@ fn only_storage_errors(results: &[PartitionResponse]) -> bool {
 
 /// Releases the results that [`PartitionResponse::new`] has withheld, if this node still leads.
 async fn confirm_leader_before_out_of_range<I: Io>(
-    broker: &Broker<I>,
+    is_leased: bool,
     fetches: &[PartitionFetch<I>],
     results: &mut [PartitionResponse],
 ) {
-    let is_leased = broker.metadata.status.is_leased(broker.io.now().monotonic);
     let mut unconfirmed = Vec::new();
     for (fetch, result) in fetches.iter().zip(results) {
         if let Ok(partition) = &fetch.partition

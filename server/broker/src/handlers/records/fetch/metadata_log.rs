@@ -52,6 +52,7 @@ pub(super) async fn handle<I: Io>(fetch: &Fetch<'_, I>, replica: Option<Replica>
     let permit = read::wait_and_reserve(broker, memory, limits, &fetches).await;
     // Sample this before the read, because the high watermark may become known during it.
     let is_high_watermark_unknown = broker.metadata.raft.log().is_high_watermark_unknown();
+    let was_leased = broker.metadata.status.is_leased(broker.io.now().monotonic);
     let mut results = read::read_all(
         &fetches,
         limits.max_bytes,
@@ -61,7 +62,7 @@ pub(super) async fn handle<I: Io>(fetch: &Fetch<'_, I>, replica: Option<Replica>
     )
     .await;
     if replica.is_none() {
-        consumer::check_errors(fetch, &fetches, &mut results).await;
+        consumer::check_errors(fetch, &fetches, &mut results, was_leased).await;
     }
     add_quorum_leader(broker, &fetches, is_high_watermark_unknown, &mut results);
     offer_snapshot(broker, &fetches, &mut results);
