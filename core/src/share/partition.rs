@@ -251,6 +251,10 @@ impl SharePartition {
         }
         let (config, until) = (self.config, now.after(self.config.lock_duration));
         for (range, kind) in batches.iter().flat_map(Acknowledgement::runs) {
+            if kind == RENEW {
+                // The lock duration may have been lowered.
+                self.next_expiry = self.next_expiry.min(Some(until));
+            }
             self.change(range, |held| {
                 Some(match kind {
                     ACCEPT => held.ended(RecordState::Acknowledged),
