@@ -122,45 +122,75 @@ pub(super) fn start<I: Io, Q: Limited>(
             Err(error) => return Started::completed(Err(error)),
         }
     }
-    let connection = Arc::clone(&context.connection);
-    let future = Box::pin(process_large(Arc::clone(&broker), context, body, handler));
-    Started {
-        future: Box::pin(large::run(broker, connection, future)),
-        is_large: true,
-    }
+    let admit = Box::new(move |broker, context: &RequestContext, body| {
+        let Some(request) = decode::<Q>(context, body, Q::ENTRIES_MAX)? else {
+            let (max, counted) = (Q::ENTRIES_MAX, "list entries");
+            return Ok(Err(Limit { max, counted }));
+        };
+        Ok(match request.exceeded() {
+            Some(limit) => Err(limit),
+            None => Ok(handler(broker, context.clone(), request)),
+        })
+    });
+    start_large(
+        broker,
+        context,
+        body,
+        admit,
+        |broker, context, body, limit| {
+            let response = Q::reject(&mut Rejection::new(context, body, limit))?;
+            errors::count(broker, context, &response);
+            Some(encode(context, &response).map(RequestOutcome::Respond))
+        },
+    )
 }
 
-async fn process_large<I: Io, Q: Limited>(
+/// Decodes a large request, and returns its handler's future or the limit that it exceeds.
+type Admit<I> = Box<
+    dyn FnOnce(
+            Arc<Broker<I>>,
+            &RequestContext,
+            Decoder,
+        ) -> Result<Result<ResponseFuture, Limit>, RequestError>
+        + Send,
+>;
+
+/// Encodes the response of [`Limited::reject`].
+type Reject<I> =
+    fn(&Broker<I>, &RequestContext, Decoder, Limit) -> Option<Result<RequestOutcome, RequestError>>;
+
+/// This does not depend on the request's type, so that all APIs share its machine code.
+#[inline(never)]
+fn start_large<I: Io>(
     broker: Arc<Broker<I>>,
     context: RequestContext,
     body: Decoder,
-    handler: Handler<I, Q>,
-) -> Result<RequestOutcome, RequestError> {
-    let limit = match decode::<Q>(&context, body.clone(), Q::ENTRIES_MAX)? {
-        Some(request) => match request.exceeded() {
-            Some(limit) => limit,
-            None => {
+    admit: Admit<I>,
+    reject: Reject<I>,
+) -> Started {
+    let (runner, connection) = (Arc::clone(&broker), Arc::clone(&context.connection));
+    let process = async move {
+        let limit = match admit(Arc::clone(&broker), &context, body.clone())? {
+            Err(limit) => limit,
+            Ok(response) => {
                 drop(body);
-                return handler(broker, context, request).await;
+                return response.await;
             }
-        },
-        None => Limit {
-            max: Q::ENTRIES_MAX,
-            counted: "list entries",
-        },
+        };
+        let error = RequestError::OverLimit {
+            api: context.api_key,
+            version: context.api_version,
+            max: limit.max,
+            counted: limit.counted,
+        };
+        large::warn_of_rejection(&broker, &context, &error);
+        let _one_at_a_time = broker.large_requests.rejecting.lock().await;
+        reject(&broker, &context, body, limit).ok_or(error)?
     };
-    let Limit { max, counted } = limit;
-    let error = RequestError::OverLimit {
-        api: context.api_key,
-        version: context.api_version,
-        max,
-        counted,
-    };
-    large::warn_of_rejection(&broker, &context, &error);
-    let _one_at_a_time = broker.large_requests.rejecting.lock().await;
-    let response = Q::reject(&mut Rejection::new(&context, body, limit)).ok_or(error)?;
-    errors::count(&broker, &context, &response);
-    encode(&context, &response).map(RequestOutcome::Respond)
+    Started {
+        future: Box::pin(large::run(runner, connection, Box::pin(process))),
+        is_large: true,
+    }
 }
 
 /// Decodes a request. `None` if it has more than `entries_max` entries.
