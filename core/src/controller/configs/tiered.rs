@@ -126,7 +126,7 @@ fn check_local_limit(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::remote::topics::tests::image_with_tiered_topic;
+    use crate::metadata::tiering::tests::image_with_tiered_topic;
 
     fn entries(text: &str) -> Entries {
         let pairs = text.split_whitespace().filter_map(|it| it.split_once('='));
