@@ -106,7 +106,7 @@ fn decoding_a_large_frame_allocates_no_more_than_its_memory_charge() {
 #[expect(clippy::disallowed_methods, reason = "the tables are source files")]
 fn table<M: Message>() -> Vec<(usize, Vec<String>)> {
     let path = format!(
-        "{}/../core/wire/schema/rpc/{}.tbl",
+        "{}/../../core/wire/schema/rpc/{}.tbl",
         env!("CARGO_MANIFEST_DIR"),
         M::NAME
     );
