@@ -85,12 +85,14 @@ impl OfflineReplay {
                 return Vec::new();
             }
         }
-        if replayer.has_tokens() {
-            let ops = recovery::remove(&replayer.tokens);
+        // A void copy would count again under the next guard.
+        let all = super::Token::all(replayer.files.iter().map(|it| it.name.as_str()), true);
+        if !all.is_empty() {
+            let ops = recovery::remove(&all);
             self.removals
                 .extend(ops.map(|op| OfflineStep::Partition(dir.into(), op)));
-            self.result.restored += 1;
         }
+        self.result.restored += usize::from(replayer.has_tokens());
         replayer.restore(&self.contents)
     }
 

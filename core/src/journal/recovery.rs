@@ -56,8 +56,8 @@ impl Release {
 /// The replay of one partition, which is the first phase of its recovery.
 #[derive(Debug)]
 pub struct Replayer<'a> {
-    files: &'a [Listed],
-    pub(super) tokens: Vec<Token>,
+    pub(super) files: &'a [Listed],
+    tokens: Vec<Token>,
     is_lost: bool,
 }
 

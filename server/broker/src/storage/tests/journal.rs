@@ -82,6 +82,8 @@ fn removed_token_voids_its_entries_only_if_kafka_can_have_loaded_the_log() {
             if is_offline {
                 let result = recover_journal(&io, &data, false).await.unwrap();
                 assert_eq!(result.restored, usize::from(is_guarded));
+                let files = disk.list(&data.join("orders-0")).await.unwrap();
+                assert_eq!(Token::all(files.iter().map(|it| &*it.name), true), []);
             }
             let kept = if is_guarded && !is_offline { 6 } else { 4 };
             assert_eq!(restart_without_tail(&io, &dir).await, VALUES[..kept]);
