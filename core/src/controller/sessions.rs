@@ -117,7 +117,11 @@ impl Sessions {
             session.expires_at <= now.monotonic || registered.fenced && self.given_up.contains(&id);
         let is_replaced = (!self.is_connected(id) || !registered.is_active())
             && identity::is_successor(cluster.settings.node_id, registered, request);
-        !has_ended && !is_replaced
+        let silence = cluster
+            .session_timeout()
+            .saturating_sub(session.expires_at.since(now.monotonic));
+        let ahead = super::clocks::ahead(&request.unknown_tagged_fields, now.wall);
+        !has_ended && (!is_replaced || identity::is_delayed(ahead, session.clock_skew_ms, silence))
     }
 
     /// The reported clock skews of the unfenced brokers, except `except` and the local node.
