@@ -1,6 +1,6 @@
 //! `ottla console`: a web console for any Kafka cluster.
 //!
-//! The browser loads the static files of `web/` and calls the JSON operations of [`api`]. Every
+//! The browser loads the static files of `web/` and calls the JSON operations of `api`. Every
 //! operation is an ordinary client request, so the cluster's ACLs apply.
 #![doc(hidden)]
 

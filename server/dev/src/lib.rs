@@ -1,9 +1,9 @@
 //! `ottla dev`: a whole cluster in one process, with its data in memory, that fails on demand.
 //!
-//! Each [`node`] is the production broker in a sandbox of `ottla_io::host`. All connections pass a
-//! [`gateway`]. The [`injector`] starts faults from the [`api`], a [`scenario`] or a seeded
-//! [`schedule`]; [`conditions`] and [`triggers`] decide their effects. The [`observer`] follows the
-//! application's requests for the [`report`]. See docs/dev.md and docs/adr/0027.
+//! Each `node` is the production broker in a sandbox of `ottla_io::host`. All connections pass a
+//! `gateway`. The `injector` starts faults from the `api`, a `scenario` or a seeded
+//! `schedule`; `conditions` and `triggers` decide their effects. The `observer` follows the
+//! application's requests for the `report`. See docs/dev.md and docs/adr/0027.
 #![doc(hidden)]
 
 mod actions;
