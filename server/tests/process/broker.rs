@@ -135,6 +135,11 @@ impl Process {
         }
     }
 
+    /// Ends [`Self::freeze`].
+    pub(crate) fn resume(&self) {
+        assert!(send_signal(&["-CONT", &self.pid().to_string()]));
+    }
+
     /// The state of each thread, as `ps` shows it.
     fn threads(&self) -> Vec<char> {
         let tasks = fs::read_dir(format!("/proc/{}/task", self.pid())).unwrap();

@@ -309,7 +309,7 @@ fn only_controller_without_its_metadata_log_refuses_until_a_brokers_copy_replace
 #[test]
 fn founder_on_an_empty_or_reformatted_volume_stops_and_on_a_restored_one_rejoins() {
     let hosts = Hosts::new();
-    let [first, _second, _third] = hosts.grown();
+    let [first, others @ ..] = hosts.grown();
     assert!(first.terminate().success());
     fs::rename(hosts.data(1), hosts.path("right")).unwrap();
     hosts.assert_refuses(1, "--standalone");
@@ -318,6 +318,12 @@ fn founder_on_an_empty_or_reformatted_volume_stops_and_on_a_restored_one_rejoins
     // Without the evidence of a copy, each start raises its epoch until that passes the cluster's.
     hosts.copy("alone", "data1");
     hosts.mark(1, "current");
+    // If the leader reached it before its own election, it would rightly rejoin.
+    others.iter().for_each(Process::freeze);
+    let alone = hosts.start(1);
+    hosts.create("split", 1);
+    assert!(alone.terminate().success());
+    others.iter().for_each(Process::resume);
     (0..4).for_each(|_| hosts.assert_refuses(1, "restored or wrong volume"));
     hosts.copy("alone", "data1");
     let _first = hosts.start(1);

@@ -47,6 +47,18 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(RealIo, PathBuf) -> F + Send + 
     }
 }
 
+/// Drops a storage without a shutdown, and waits until its tasks have unlocked the directories.
+async fn abandon<I: Io>(io: &RealIo, storage: Storage<I>) {
+    let directories = storage.directories();
+    drop(storage);
+    for lock in directories.iter().map(|it| it.path.join(directory::LOCK)) {
+        let is_held = |error: std::io::Error| error.kind() == std::io::ErrorKind::WouldBlock;
+        while io.disk().lock(&lock).await.is_err_and(is_held) {
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
 fn name() -> TopicPartition {
     TopicPartition::new("orders", 0)
 }
@@ -195,7 +207,8 @@ fn recovery_keeps_acknowledged_records_and_truncates_a_torn_tail() {
         for value in ["a", "b", "c"] {
             append(&partition, value).await;
         }
-        drop((storage, partition));
+        drop(partition);
+        abandon(&io, storage).await;
         let log = dir.join("data/orders-0/00000000000000000000.log");
         let file = io
             .disk()
@@ -286,7 +299,8 @@ fn deleted_partition_fails_requests_and_can_be_recreated() {
             .await
             .unwrap();
         assert_eq!(append(&partition, "new").await, 0);
-        drop((storage, partition));
+        drop(partition);
+        abandon(&io, storage).await;
         let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         assert_eq!(storage.get(&name()).unwrap().topic_id(), other);
         assert_eq!(storage.iter().len(), 1);
@@ -371,7 +385,8 @@ fn deleted_records_stay_deleted_after_a_kill() {
         assert_eq!(partition.delete_records(4).await, Ok(4));
         assert!(partition.delete_records(11).await.is_err());
         assert_eq!(partition.log_start(), 4);
-        drop((storage, partition));
+        drop(partition);
+        abandon(&io, storage).await;
         let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let partition = storage.get(&name()).unwrap();
         assert_eq!(partition.log_start(), 4);
@@ -487,7 +502,8 @@ fn timestamp_lookup_finds_compressed_records_before_and_after_a_restart() {
             assert_eq!(at(OffsetSpec::MaxTimestamp).await, (59, 1_590));
             assert_eq!(at(OffsetSpec::Earliest).await, (0, -1));
             assert_eq!(at(OffsetSpec::Latest).await, (60, -1));
-            drop(storage);
+            drop(partition);
+            abandon(&io, storage).await;
         }
     });
 }

@@ -68,7 +68,8 @@ fn recreated_topic_ignores_the_old_topics_checkpoints_after_a_kill() {
         let other = Uuid::from_parts(8, 8);
         let partition = storage.create(name(), other, config(), 0).await.unwrap();
         append(&partition, "new").await;
-        drop((storage, partition));
+        drop(partition);
+        abandon(&io, storage).await;
         let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let partition = storage.get(&name()).unwrap();
         assert!(partition.is_online());
@@ -188,7 +189,8 @@ fn directory_with_a_missing_or_different_topic_id_is_renamed_as_stray() {
         let config = PartitionConfig::default;
         let partition = storage.create(name(), TOPIC, config(), 0).await.unwrap();
         append(&partition, "whose?").await;
-        drop((storage, partition));
+        drop(partition);
+        abandon(&io, storage).await;
         let metadata = dir.join("data/orders-0/partition.metadata");
         io.disk().remove_file(&metadata).await.unwrap();
         let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
@@ -212,7 +214,8 @@ fn directory_with_corrupt_partition_metadata_stays_untouched_and_offline() {
         let partition = storage.create(name(), TOPIC, config(), 0).await.unwrap();
         append(&partition, "kept").await;
         assert!(!storage.directories()[0].has_failed());
-        drop((storage, partition));
+        drop(partition);
+        abandon(&io, storage).await;
         let metadata = dir.join("data/orders-0/partition.metadata");
         let corrupt = Bytes::from_static(b"version: 0\ntopic_id: x\0\n");
         io.disk().replace(&metadata, corrupt).await.unwrap();
@@ -394,7 +397,7 @@ fn creation_skips_a_failed_disk_and_ignores_its_partial_directory() {
             append(&partition, "a").await;
         }
         assert_eq!(storage.directories()[1].partitions.len(), 4);
-        drop(storage);
+        abandon(&io, storage).await;
         io.disk().remove_file(&one).await.unwrap();
         io.disk().rename(&away, &one).await.unwrap();
         let partial = one.join("orders-0");
@@ -458,7 +461,7 @@ fn shutdown_without_registration_keeps_the_markers_broker_epoch() {
         open().await.shutdown().await;
         let storage = open().await;
         assert_eq!(storage.clean_epoch(), 17);
-        drop(storage);
+        abandon(&io, storage).await;
         open().await.shutdown().await;
         assert_eq!(open().await.clean_epoch(), -1);
     });

@@ -74,12 +74,8 @@ fn partition_moved_during_writes_keeps_all_records_after_a_kill() {
         assert_eq!(partition.delete_records(4).await, Ok(4));
         assert_eq!(dirs_in(&io, &to).await, ["orders-0"]);
         assert!(!from.join("orders-0").exists());
-        let left = Arc::downgrade(&storage.shared);
-        drop((storage, partition));
-        // Wait for the mover's task to exit.
-        while left.strong_count() > 0 {
-            tokio::task::yield_now().await;
-        }
+        drop(partition);
+        abandon(&io, storage).await;
         let storage = Storage::open(io.clone(), settings).await.unwrap();
         let partition = storage.get(&name()).unwrap();
         assert_eq!(partition.hosted.location().dir, to.join("orders-0"));
