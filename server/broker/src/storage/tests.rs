@@ -502,8 +502,7 @@ fn timestamp_lookup_finds_compressed_records_before_and_after_a_restart() {
             assert_eq!(at(OffsetSpec::MaxTimestamp).await, (59, 1_590));
             assert_eq!(at(OffsetSpec::Earliest).await, (0, -1));
             assert_eq!(at(OffsetSpec::Latest).await, (60, -1));
-            drop(partition);
-            abandon(&io, storage).await;
+            drop(storage);
         }
     });
 }
