@@ -28,7 +28,7 @@ struct InFlight {
     read_only_replies: Vec<(Ticket, Response)>,
 }
 
-/// Owns the image, so that it changes only by records that are in the log or on their way there.
+/// Owns the image, so that it changes only by records that are in the log or in flight.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct RecordWriter {
     /// Includes uncommitted records.

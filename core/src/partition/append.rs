@@ -64,7 +64,7 @@ impl Partition {
             out.push(Output::Reply { to: from, answer });
             return;
         }
-        let must_wait = Some(records.len()) > self.room() || self.waiters.has_parked();
+        let must_wait = Some(records.len()) > self.capacity() || self.waiters.has_parked();
         if self.condition == Condition::Online && must_wait {
             self.waiters.park((from, records, options));
             return;
@@ -74,7 +74,7 @@ impl Partition {
 
     /// The size of the largest append that may proceed, if any may. One that exceeds the limit by
     /// itself proceeds once nothing else is unwritten.
-    fn room(&self) -> Option<usize> {
+    fn capacity(&self) -> Option<usize> {
         match self.durability.unwritten_bytes() {
             0 => Some(usize::MAX),
             unwritten => self.config.unwritten_bytes_max.checked_sub(unwritten),
@@ -83,7 +83,7 @@ impl Partition {
 
     /// Processes queued appends while they fit under the unwritten-bytes limit.
     pub(super) fn unpark(&mut self, now: Now, out: &mut Vec<Output>) {
-        while let Some((from, records, options)) = self.waiters.unpark(self.room()) {
+        while let Some((from, records, options)) = self.waiters.unpark(self.capacity()) {
             self.append_and_reply(now, from, records, options, out);
         }
     }

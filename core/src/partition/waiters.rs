@@ -74,9 +74,9 @@ impl Waiters {
         self.parked.push_back(append);
     }
 
-    /// Takes the oldest parked append, if it has at most `room` bytes.
-    pub(super) fn unpark(&mut self, room: Option<usize>) -> Option<Parked> {
-        self.parked.pop_front_if(|it| Some(it.1.len()) <= room)
+    /// Takes the oldest parked append, if it has at most `capacity` bytes.
+    pub(super) fn unpark(&mut self, capacity: Option<usize>) -> Option<Parked> {
+        self.parked.pop_front_if(|it| Some(it.1.len()) <= capacity)
     }
 
     pub(super) fn has_parked(&self) -> bool {

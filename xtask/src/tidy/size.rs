@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn split_function_does_not_make_room_for_another() {
+    fn split_function_does_not_allow_another_long_one() {
         let text = function("old", 70) + &function("new", 71);
         let stale = format!("{LONG_FUNCTIONS}:1");
         assert_eq!(places(&text, "a.rs old"), ["a.rs:71", &stale]);
