@@ -7,13 +7,15 @@
 //! | event | the reference | result |
 //! | --- | --- | --- |
 //! | the process starts | the wall clock | |
+//! | the wall clock is over an hour past the node's last run | the end of that run | the clock is in doubt |
+//! | a clock in doubt is synchronized, or within an hour of the reference | the wall clock | the doubt ends |
 //! | the controller sends the nodes' median time | that time | |
 //! | the wall clock is within a minute of the reference | | the wall clock applies |
 //! | it is further ahead | | expiry uses the reference |
 //! | it is further behind | | new timestamps use the reference |
 //!
 //! A node reports its time without the jumps since its start, so a time server that misleads all
-//! nodes does not move the median.
+//! nodes does not move the median. Nor do clocks in doubt confirm each other.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 use core::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
@@ -25,6 +27,10 @@ use crate::time::{Duration, Now, Timestamp};
 
 /// Smaller differences are ordinary corrections, or the delay of a heartbeat.
 const SKEW_MS_MAX: u64 = 60_000;
+
+/// The longest downtime that a node believes without evidence. Kafka tolerates as much in a
+/// producer's timestamps, and a wrong time zone exceeds it.
+const DOWNTIME_MS_MAX: i64 = 3_600_000;
 
 /// A broker that has sent no heartbeat for this long no longer counts.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(60);
@@ -67,9 +73,10 @@ fn take(now: Now, fields: &mut Vec<RawTaggedField>) -> Option<Now> {
 /// The reference of one process.
 #[derive(Debug)]
 pub struct ExpiryClock {
-    own_origin: i64,
+    own_origin: AtomicI64,
     origin: AtomicI64,
     is_wrong: AtomicBool,
+    is_in_doubt: AtomicBool,
 }
 
 impl ExpiryClock {
@@ -77,17 +84,41 @@ impl ExpiryClock {
     #[must_use]
     pub fn new(start: Now) -> Self {
         Self {
-            own_origin: origin_of(start),
+            own_origin: origin_of(start).into(),
             origin: origin_of(start).into(),
             is_wrong: false.into(),
+            is_in_doubt: false.into(),
         }
+    }
+
+    /// Takes the last expiry time of the node's previous run, before anything expires.
+    pub fn resume(&self, now: Now, last: Timestamp) {
+        if now.wall.0.saturating_sub(last.0) > DOWNTIME_MS_MAX {
+            self.count_from(Now { wall: last, ..now }, true);
+        }
+    }
+
+    /// Ends the doubt if there is evidence for the wall clock. Returns whether a doubt remains.
+    pub fn review(&self, now: Now, is_synchronized: impl FnOnce() -> bool) -> bool {
+        let ahead = origin_of(now).saturating_sub(self.origin.load(Relaxed));
+        if self.is_in_doubt.load(Relaxed) && (ahead <= DOWNTIME_MS_MAX || is_synchronized()) {
+            self.count_from(now, false);
+        }
+        self.is_in_doubt.load(Relaxed)
+    }
+
+    fn count_from(&self, now: Now, is_in_doubt: bool) {
+        self.own_origin.store(origin_of(now), Relaxed);
+        self.origin.store(origin_of(now), Relaxed);
+        self.is_in_doubt.store(is_in_doubt, Relaxed);
     }
 
     /// Replaces the wall clock in `now` with the expiry time.
     pub fn limit(&self, now: Now) -> Now {
         let steady = steadied(now, self.origin.load(Relaxed));
         let seconds = now.wall.0.saturating_sub(steady.wall.0) / 1000;
-        if !self.is_wrong.swap(seconds != 0, Relaxed) && seconds != 0 {
+        let is_wrong = seconds != 0 && !self.is_in_doubt.load(Relaxed);
+        if !self.is_wrong.swap(is_wrong, Relaxed) && is_wrong {
             tracing::error!(
                 seconds,
                 "the wall clock has jumped, or differs from the other nodes'; nothing expires early \
@@ -113,7 +144,7 @@ impl ExpiryClock {
     /// The field for a heartbeat.
     #[must_use]
     pub fn report(&self, now: Now) -> RawTaggedField {
-        field(steadied(now, self.own_origin).wall.0)
+        field(steadied(now, self.own_origin.load(Relaxed)).wall.0)
     }
 
     /// Takes the median out of a heartbeat's response. Kafka's controllers send none.
@@ -138,7 +169,8 @@ impl ReportedTimes {
         (broker, fields): (i32, &mut Vec<RawTaggedField>),
     ) -> Option<RawTaggedField> {
         self.0.insert(broker, take(now, fields)?);
-        self.0.insert(controller, steadied(now, clock.own_origin));
+        self.0
+            .insert(controller, steadied(now, clock.own_origin.load(Relaxed)));
         self.0
             .retain(|_, it| now.monotonic.since(it.monotonic) <= REPORT_AGE_MAX);
         let mut origins: Vec<_> = self.0.values().copied().map(origin_of).collect();
@@ -184,7 +216,58 @@ mod tests {
         }
     }
 
+    fn restarted(now: Now, last: Timestamp) -> ExpiryClock {
+        let clock = ExpiryClock::new(now);
+        clock.resume(now, last);
+        clock
+    }
+
+    #[test]
+    fn downtime_counts_if_it_is_short_or_the_clock_is_synchronized() {
+        for (at_start, later, is_synchronized, expected) in [
+            (3_600_000, 3_600_000, false, 3_600_000),
+            (3_600_001, 3_600_001, false, 0),
+            (DAY, DAY, true, DAY),
+            (DAY, 600_000, false, 600_000),
+        ] {
+            let clock = restarted(at(0, at_start), at(0, 0).wall);
+            assert_eq!(
+                clock.review(at(9, later), || is_synchronized),
+                expected == 0
+            );
+            assert_eq!(clock.limit(at(9, later)), at(9, expected));
+        }
+    }
+
     proptest! {
+        #[test]
+        fn restarts_with_a_clock_far_ahead_count_only_the_uptime(
+            runs in prop::collection::vec((1..400_i64, 0..100_000_u64), 1..6),
+        ) {
+            let (mut last, mut uptime) = (at(0, 0).wall, 0);
+            for (days, seconds) in runs {
+                let clock = restarted(at(uptime, days * DAY), last);
+                uptime += seconds;
+                prop_assert!(clock.review(at(uptime, days * DAY), || false));
+                last = clock.limit(at(uptime, days * DAY)).wall;
+                prop_assert_eq!(last, at(uptime, 0).wall);
+            }
+        }
+
+        #[test]
+        fn only_a_majority_without_doubt_confirms_a_clock(nodes in 1..7_usize, in_doubt in 1..7_usize) {
+            let now = at(0, DAY);
+            let last = |node| if node < in_doubt { at(0, 0).wall } else { now.wall };
+            let clocks: Vec<_> = (0..nodes).map(|node| restarted(now, last(node))).collect();
+            let mut reported = ReportedTimes::default();
+            for (node, clock) in clocks.iter().enumerate().rev() {
+                let mut fields = vec![clock.report(now)];
+                let median = reported.on_heartbeat(now, (0, &clocks[0]), (node as i32, &mut fields));
+                clock.on_response(now, &mut Vec::from_iter(median));
+            }
+            prop_assert_eq!(clocks[0].review(now, || false), 2 * in_doubt >= nodes);
+        }
+
         /// Node 0 starts with a wrong clock, and then every clock may jump ahead.
         #[test]
         fn one_wrong_start_and_any_jumps_leave_the_expiry_time_right(

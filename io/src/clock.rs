@@ -20,6 +20,13 @@ pub trait Clock {
         None
     }
 
+    /// The function that asks whether a time service has synchronized the wall clock. With `None`,
+    /// a node trusts the clock that it starts with.
+    #[doc(hidden)]
+    fn synchronization_check(&self) -> Option<fn() -> bool> {
+        None
+    }
+
     /// Like [`Clock::now`], for deleting what has expired.
     #[doc(hidden)]
     fn expiry_now(&self) -> Now {

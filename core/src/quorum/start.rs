@@ -119,6 +119,20 @@ impl Start<'_> {
     }
 }
 
+/// Whether the controller `id`, on an empty or restored log, can fetch the current one before it
+/// accepts connections. `leaders` are those that the other controllers name.
+///
+/// | its voter set | another node leads | result |
+/// | --- | --- | --- |
+/// | unknown | | yes: no election needs this node |
+/// | known | yes | yes |
+/// | known | no | no: an election may need its vote |
+#[doc(hidden)]
+#[must_use]
+pub fn can_fetch_first(id: i32, voters: &[ReplicaKey], leaders: &[i32]) -> bool {
+    voters.is_empty() || leaders.iter().any(|leader| *leader != id)
+}
+
 #[cfg(test)]
 mod tests {
     use alloc::vec::Vec;
@@ -168,6 +182,16 @@ mod tests {
             prop_assert_eq!(shrunk == Err(Refusal::VotersRemoved), count == 1);
             let broker = Start { is_controller: false, ..start }.trust(timing);
             prop_assert_eq!(broker == Err(Refusal::WithoutRole), count < 3);
+        }
+    }
+
+    #[test]
+    fn empty_controller_listens_at_once_only_if_an_election_may_need_it() {
+        let directory_id = ottla_wire::Uuid::ZERO;
+        let voters = [1, 2, 3].map(|id| ReplicaKey { id, directory_id });
+        for (leaders, expected) in [(&[][..], false), (&[1, 1], false), (&[1, 2], true)] {
+            assert_eq!(can_fetch_first(1, &voters, leaders), expected);
+            assert!(can_fetch_first(1, &[], leaders));
         }
     }
 }

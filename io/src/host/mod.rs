@@ -131,6 +131,10 @@ impl Clock for HostIo {
             .filter(|_| self.0.clock_offset_ms.is_none())
     }
 
+    fn synchronization_check(&self) -> Option<fn() -> bool> {
+        self.0.real.synchronization_check()
+    }
+
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + Send + 'static {
         self.0.real.sleep_until(deadline)
     }

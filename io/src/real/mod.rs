@@ -168,6 +168,10 @@ impl Clock for RealIo {
         Some(&self.node.expiry)
     }
 
+    fn synchronization_check(&self) -> Option<fn() -> bool> {
+        Some(|| os::os().is_clock_synchronized())
+    }
+
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + Send + 'static {
         let wake_at = self
             .node

@@ -125,6 +125,11 @@ fn is_known_key(name: &str, entries: &Entries) -> bool {
         || providers::is_provider_key(name, entries)
 }
 
+/// `ottla.clock.trusted`: whether the operator vouches for the wall clock at start-up.
+pub(crate) fn trusts_clock(entries: &Entries) -> Result<bool, ConfigError> {
+    own_keys::boolean(entries, "ottla.clock.trusted", false)
+}
+
 impl BrokerConfig {
     /// Validates entries whose placeholders are already resolved, and fills the typed fields.
     pub fn from_entries(entries: Entries) -> Result<Self, ConfigError> {
@@ -167,6 +172,7 @@ impl BrokerConfig {
         }
         let log_dirs = log_dirs(&text)?;
         cordoned::check(&text, &log_dirs)?;
+        trusts_clock(&entries)?;
         rules::check_at_startup(&Layers {
             broker: &Entries::new(),
             cluster: &Entries::new(),

@@ -21,6 +21,7 @@ pub mod broker;
 mod broker_lifecycle;
 mod buggify;
 mod channel;
+mod clock_file;
 mod compat;
 pub mod config;
 pub mod context;

@@ -26,6 +26,7 @@ use crate::{
         StartError, UnsupportedRequests,
     },
     broker_lifecycle::BrokerLifecycle,
+    clock_file::ClockFile,
     coordinator::{Groups, ShareStates, Transactions},
     dispatch,
     metadata::{self, Metadata, MetadataSettings},
@@ -59,8 +60,7 @@ impl<I: Io> Broker<I> {
     pub async fn start(io: I, settings: BrokerSettings) -> Result<RunningBroker<I>, StartError> {
         let opened = Box::pin(Listeners::open(&io, &settings)).await;
         let (listeners, connectors) = opened.map_err(StartError::Security)?;
-        let storage = Storage::open(io.clone(), settings.storage.clone()).await;
-        let storage = storage.map_err(|error| explain(error, &settings.metadata))?;
+        let (storage, clock) = open_storage(&io, &settings).await?;
         let metadata = MetadataSettings {
             connectors,
             ..settings.metadata.clone()
@@ -93,6 +93,7 @@ impl<I: Io> Broker<I> {
             scraper: Scraper::new(&io, (&storage, &settings.storage), &metadata, &groups),
             client_metrics: client_metrics(&metadata, &settings),
             last_transaction_requests: Default::default(),
+            transaction_challenges: Default::default(),
             unsupported: UnsupportedRequests::default(),
             is_stopping: AtomicBool::new(false),
             listeners,
@@ -122,11 +123,24 @@ impl<I: Io> Broker<I> {
             return Err(StartError::TieredStorage(why));
         }
         crate::transactions::start(&broker, jobs);
-        broker.serve().await
+        broker.serve(clock).await
     }
 
     /// Binds the listeners, and joins the cluster.
-    async fn serve(self: Arc<Self>) -> Result<RunningBroker<I>, StartError> {
+    async fn serve(
+        self: Arc<Self>,
+        clock: Option<ClockFile<I>>,
+    ) -> Result<RunningBroker<I>, StartError> {
+        if let Some(clock) = clock {
+            let broker = Arc::downgrade(&self);
+            let is_running = move || {
+                broker
+                    .upgrade()
+                    .is_some_and(|it| !it.is_stopping.load(Ordering::Relaxed))
+            };
+            self.io
+                .spawn_detached("clock-file", Box::pin(clock.run(is_running)));
+        }
         match self.listen().await {
             Ok((network, endpoints)) => Ok(RunningBroker {
                 lifecycle: self.join(&network, endpoints),
@@ -142,6 +156,7 @@ impl<I: Io> Broker<I> {
 
     /// Stops the components after a later one has failed to start.
     async fn abort_start(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
         self.stop_coordinators();
         if let Some(quorum) = self.metadata.raft.quorum() {
             quorum.stop().await;
@@ -301,6 +316,19 @@ impl<I: Io> RunningBroker<I> {
             None => self.broker.storage.shutdown().await,
         }
     }
+}
+
+async fn open_storage<I: Io>(
+    io: &I,
+    settings: &BrokerSettings,
+) -> Result<(Storage<I>, Option<ClockFile<I>>), StartError> {
+    let clock = ClockFile::open(io, &settings.metadata).await;
+    let storage = Storage::open(io.clone(), settings.storage.clone()).await;
+    let storage = storage.map_err(|error| explain(error, &settings.metadata))?;
+    if let Some(clock) = &clock {
+        clock.write().await;
+    }
+    Ok((storage, clock))
 }
 
 async fn start_metadata<I: Io>(

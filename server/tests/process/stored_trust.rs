@@ -37,11 +37,7 @@ fn call<R: ApiRequest>(port: u16, store: Option<&str>, request: &R) -> Option<R:
     let request = frame(R::KEY, 0, 0, request);
     let response = real::run(|io| async move {
         let tls = Tls::new(&settings.unwrap().read(io.disk()).await.unwrap()).unwrap();
-        let stream = io
-            .net()
-            .connect(([127, 0, 0, 1], port).into())
-            .await
-            .unwrap();
+        let stream = io.net().connect(([127, 0, 0, 1], port).into()).await.ok()?;
         let mut stream = tls.connect("localhost", stream).await.ok()?;
         stream.write_all(&request).await.ok()?;
         stream.flush().await.ok()?;
@@ -62,29 +58,31 @@ fn eventually(mut holds: impl FnMut() -> bool) {
     }));
 }
 
-/// Two voters without the broker role, so that one alone has no leader.
+/// Voters without the broker role, so that one alone has no leader.
 struct Controllers {
     dir: TempDir,
-    ports: [u16; 2],
+    ports: Vec<u16>,
 }
 
 impl Controllers {
-    fn new() -> Self {
+    fn new(count: usize) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let both =
             ["ca.pem", "company/root.pem"].map(|it| fs::read(format!("{STORES}/{it}")).unwrap());
         fs::write(dir.path().join("both.pem"), both.concat()).unwrap();
         Self {
             dir,
-            ports: [free_port(), free_port()],
+            ports: (0..count).map(|_| free_port()).collect(),
         }
     }
 
     fn keys(&self, id: usize, more: &str) -> String {
-        let ([first, second], dir) = (self.ports, self.dir.path().display());
+        let voters = self.ports.iter().enumerate();
+        let voters = Vec::from_iter(voters.map(|(id, port)| format!("{id}@localhost:{port}")));
+        let (voters, dir) = (voters.join(","), self.dir.path().display());
         format!(
             "process.roles=controller\nnode.id={id}\nottla.cluster.id=b3R0bGEtY29tcG9zZS0wMQ\n\
-             controller.quorum.voters=0@localhost:{first},1@localhost:{second}\n\
+             controller.quorum.voters={voters}\n\
              controller.listener.names=SSL\nlisteners=SSL://localhost:{}\n\
              ssl.keystore.location={STORES}/openssl.p12\nssl.keystore.password=secret\n\
              ssl.truststore.location={dir}/both.pem\nssl.client.auth=requested\n{more}",
@@ -116,7 +114,7 @@ impl Controllers {
         };
         let mut id: usize = 0;
         eventually(|| {
-            id = 1 - id;
+            id = (id + 1) % self.ports.len();
             let resource = AlterConfigsResource {
                 resource_type: 4,
                 resource_name: id.to_string().into(),
@@ -140,7 +138,7 @@ impl Controllers {
 
 #[test]
 fn restarted_controller_never_returns_to_the_trust_of_its_file() {
-    let cluster = Controllers::new();
+    let cluster = Controllers::new(2);
     let nodes = [0, 1].map(|id| cluster.start(id, ""));
     assert_eq!(cluster.admitted(0), [true; 3]);
     let store = cluster.dir.path().join("new.pem");
@@ -170,8 +168,34 @@ fn restarted_controller_never_returns_to_the_trust_of_its_file() {
 }
 
 #[test]
+fn controller_on_an_empty_disk_fetches_its_trust_before_it_admits_anyone() {
+    let cluster = Controllers::new(3);
+    let mut nodes = [0, 1, 2].map(|id| Some(cluster.start(id, "")));
+    let store = format!("{STORES}/ca.pem");
+    let trust = [
+        ("listener.name.ssl.ssl.truststore.location", store.as_str()),
+        ("listener.name.ssl.ssl.client.auth", "required"),
+    ];
+    let id = cluster.set(&trust);
+    // The other two elect a leader only if neither is still an empty voter.
+    eventually(|| {
+        (0..3).all(|id| {
+            let file = format!("{id}/__cluster_metadata-0/quorum-state");
+            fs::read_to_string(cluster.dir.path().join(file))
+                .is_ok_and(|it| it.contains(r#""appliedOffset":0"#))
+        })
+    });
+    drop(nodes[id].take());
+    fs::remove_dir_all(cluster.dir.path().join(id.to_string())).unwrap();
+    assert_ne!(cluster.set(&trust), id);
+    let _empty = cluster.start(id, "");
+    assert!(call(cluster.ports[id], FORMER, &ApiVersionsRequest::default()).is_none());
+    assert_eq!(cluster.admitted(id), [true, false, false]);
+}
+
+#[test]
 fn controller_does_not_start_with_a_stored_key_that_it_would_ignore() {
-    let cluster = Controllers::new();
+    let cluster = Controllers::new(2);
     let nodes = [0, 1].map(|id| cluster.start(id, "ssl.client.auth=required"));
     let id = cluster.set(&[("ssl.client.auth", "required")]);
     drop(nodes);
@@ -183,7 +207,7 @@ fn controller_does_not_start_with_a_stored_key_that_it_would_ignore() {
 fn listener_does_not_ask_for_certificates_without_a_trust_store() {
     for mode in ["requested", "required"] {
         let keys = format!("ssl.truststore.location=\nssl.client.auth={mode}");
-        let error = Controllers::new().refusal(0, &keys);
+        let error = Controllers::new(2).refusal(0, &keys);
         assert!(error.contains("Set ssl.truststore.location"), "{error}");
     }
 }

@@ -123,6 +123,14 @@ impl Os for Linux {
         }
     }
 
+    fn is_clock_synchronized(&self) -> bool {
+        // SAFETY: `timex` is plain data, for which all zeros is a valid value.
+        let mut state: libc::timex = unsafe { std::mem::zeroed() };
+        // SAFETY: `state` outlives the call. With `modes` 0, the call only reads the clock's state.
+        let status = unsafe { libc::adjtimex(&raw mut state) };
+        !matches!(status, -1 | libc::TIME_ERROR)
+    }
+
     fn descriptors_dir(&self) -> &'static str {
         "/proc/self/fd"
     }

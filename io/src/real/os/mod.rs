@@ -82,6 +82,11 @@ pub(super) trait Os: Sync {
         })
     }
 
+    /// Whether a time service is known to have synchronized the wall clock.
+    fn is_clock_synchronized(&self) -> bool {
+        false
+    }
+
     /// The directory that lists this process's descriptors.
     fn descriptors_dir(&self) -> &'static str {
         "/dev/fd"

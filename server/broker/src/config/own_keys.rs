@@ -14,7 +14,8 @@ use ottla_core::{
 
 use super::ConfigError;
 
-pub(super) const KEYS: [&str; 11] = [
+pub(super) const KEYS: [&str; 12] = [
+    "ottla.clock.trusted",
     "ottla.cluster.id",
     "ottla.console.listeners",
     "ottla.direct.io",

@@ -219,6 +219,24 @@ async fn bind<I: Io>(
     Ok((listener, bound))
 }
 
+/// Waits until a cluster node knows whom the listener admits.
+async fn wait_for_metadata<I: Io>(
+    broker: &Broker<I>,
+    listener: &ListenerSettings,
+    has_tls: bool,
+) -> Result<(), String> {
+    let metadata = &broker.metadata;
+    match metadata.raft.quorum() {
+        // Until the broker is unfenced, it could also serve stale metadata to clients.
+        Some(_) if !listener.is_for_controllers => metadata.status.wait_until_unfenced().await,
+        Some(quorum) if has_tls => {
+            Box::pin(quorum.wait_for_first_fetch(|| metadata.cache.applied_offset())).await;
+        }
+        _ => return Ok(()),
+    }
+    broker.check_stored_security()
+}
+
 /// Accepts connections until the broker shuts down.
 async fn accept<I: Io>(
     shared: Arc<Shared<I>>,
@@ -228,22 +246,16 @@ async fn accept<I: Io>(
     alive: mpsc::Sender<()>,
 ) {
     let name = Arc::clone(&settings.name);
-    if !settings.is_for_controllers && shared.broker.metadata.raft.quorum().is_some() {
-        // Until the broker is unfenced, it could serve stale metadata to clients.
-        tokio::select! {
-            biased;
-            _ = phase.wait_for(|phase| *phase != Phase::Serving) => return,
-            () = shared.broker.metadata.status.wait_until_unfenced() => {}
-        }
-        if let Err(cause) = shared.broker.check_stored_security() {
+    let security = shared.broker.listeners.get(&name);
+    let has_tls = security.as_ref().is_some_and(|it| it.tls.is_some());
+    tokio::select! {
+        biased;
+        _ = phase.wait_for(|phase| *phase != Phase::Serving) => return,
+        current = wait_for_metadata(&shared.broker, &settings, has_tls) => if let Err(cause) = current {
             return shared.broker.metadata.status.fail(cause);
         }
     }
-    let security = shared.broker.listeners.get(&name);
-    if security
-        .as_ref()
-        .is_some_and(|security| security.tls.is_some())
-    {
+    if has_tls {
         // The dynamic configuration may have replaced the stores of the file.
         shared.broker.reload_tls_stores().await;
     }

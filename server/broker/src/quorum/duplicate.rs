@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ottla_client::Peer;
-use ottla_core::quorum::{LogEnd, ReplicaKey, Request};
+use ottla_core::quorum::{ElectionResponse, LogEnd, ReplicaKey, Request};
 use ottla_io::Io;
 use ottla_wire::ErrorCode;
 
@@ -77,6 +77,21 @@ async fn epoch_at<I: Io>(
     address: (&str, u16),
     to: ReplicaKey,
 ) -> Option<i32> {
+    Some(
+        probe(io, settings, address, to, LogEnd::default())
+            .await?
+            .epoch,
+    )
+}
+
+/// That controller's response to a pre-vote for `log`.
+pub(super) async fn probe<I: Io>(
+    io: &I,
+    settings: &QuorumSettings,
+    address: (&str, u16),
+    to: ReplicaKey,
+    log: LogEnd,
+) -> Option<ElectionResponse> {
     let (name, connector) = (
         format!("node-{}", settings.me.id),
         settings.connector.clone(),
@@ -86,14 +101,14 @@ async fn epoch_at<I: Io>(
     let pre_vote = |epoch| Request::Vote {
         epoch,
         candidate: settings.me,
-        log: LogEnd::default(),
+        log,
         pre_vote: true,
     };
     let probe = async {
         // Apache Kafka checks the key only in its current epoch.
-        let (first, _) = wire::send_request(&peer, settings, to, &pre_vote(0)).await?;
+        let (first, _) = wire::send_request(&peer, settings, to, &pre_vote(log.epoch)).await?;
         wire::send_request(&peer, settings, to, &pre_vote(first.epoch)).await
     };
     let (response, code) = io.timeout(PROBE_TIMEOUT, probe).await?.ok()?;
-    (code == ErrorCode::None).then_some(response.epoch)
+    (code == ErrorCode::None).then_some(response)
 }

@@ -26,6 +26,7 @@ mod duplicate;
 mod envelope;
 mod fetch_snapshot;
 mod fetcher;
+mod first_fetch;
 mod foreign;
 mod leader_discovery;
 mod membership;

@@ -16,7 +16,7 @@ use ottla_core::{
     log::{
         Audit, Effect, FileName, HeaderWalk, Listed, Log, Recovered, Recovery, RecoveryError,
         RecoveryInput, Request, Step, TruncationStep, checkpoint, confirmed::ConfirmedOffsets,
-        moving::MOVE_MARKER_FILE, read::Damaged, summary::Owner,
+        fingerprints::Fingerprints, moving::MOVE_MARKER_FILE, read::Damaged, summary::Owner,
     },
     partition::{FlushPolicy, Partition, PartitionConfig, TopicPartition},
     replica::{CheckpointedState, OpenFailure},
@@ -25,7 +25,9 @@ use ottla_io::{Disk, File, Io, OpenMode};
 
 use super::{
     effect_executor::{self, LogLocation},
+    fingerprints,
     hosted_partition::StoredTopicId,
+    journal::mark_released,
     moving,
 };
 
@@ -128,14 +130,19 @@ async fn list_without_journal<I: Io>(
     let (journal, mut lost_end) = (&location.journal, None);
     if journal.is_lost(location.number) {
         // Such a log is reopened only to follow a leader, or after an unclean election.
-        let steps = discard(&list(io, dir).await?, journal.is_guarded());
+        let files = list(io, dir).await?;
+        if !journal.replayer(dir, &files).has_tokens() {
+            mark_released(io.disk(), dir).await?;
+        }
+        let steps = discard(&files, journal.is_guarded());
         location.perform_journal_steps(steps).await.map_err(sync)?;
     } else if location.begin_release() == Release::Replay {
         let files = list(io, dir).await?;
-        let mut replayer = journal.replayer(&files);
+        let mut replayer = journal.replayer(dir, &files);
         let has_tokens = replayer.has_tokens();
+        let needs_contents = replayer.needs_contents() && !location.is_metadata;
         let read = || async move {
-            match has_tokens {
+            match needs_contents {
                 true => journal.contents(io.disk()).await.map_err(sync),
                 false => Ok(Arc::default()),
             }
@@ -146,7 +153,7 @@ async fn list_without_journal<I: Io>(
             Some(defect) if log_state.cut_to.is_none() => {
                 tracing::error!(
                     partition = %name, dir = %dir.display(),
-                    "{defect}; the replica is offline until it can fetch them from a leader. Without one, put the journal back or run `ottla storage recover --accept-loss`"
+                    "{defect}; the replica is offline until it can fetch them from a leader. Without one, put the files back or run `ottla storage recover --accept-loss`"
                 );
                 lost_end = Some(replayer.accept_loss(&mut log_state.recovery_point));
             }
@@ -155,7 +162,7 @@ async fn list_without_journal<I: Io>(
         let steps = replayer.steps(&*read().await?, journal.is_guarded());
         let steps = steps.map_err(RecoverError::Journal)?;
         location.perform_journal_steps(steps).await.map_err(sync)?;
-        if !has_tokens {
+        if !has_tokens && lost_end.is_none() {
             return Ok((files, None));
         }
         log_state.clean = false;
@@ -205,12 +212,13 @@ pub(super) async fn open<I: Io>(
     config: PartitionConfig,
     mut log_state: CheckpointedState,
 ) -> Result<Partition, RecoverError> {
-    let now = location.io.now();
+    let now = location.io.expiry_now();
     let (mut files, lost_end) = list_without_journal(location, name, &mut log_state).await?;
     if files.iter().any(|file| file.name == MOVE_MARKER_FILE) {
         moving::ensure_marked_active(&location.io, &location.dir).await?;
     }
     let owner = Owner::new(&topic.id().unwrap_or_default().to_string(), name.partition);
+    let known = fingerprints::load(location, &files).await?;
     let mut log = loop {
         let recovery = Recovery::new(RecoveryInput {
             config: config.log.clone(),
@@ -222,7 +230,7 @@ pub(super) async fn open<I: Io>(
             seed: location.io.random_u64(),
         });
         let recovery = recovery.of_partition(owner, compacted_below);
-        let mut log = recover(location, name, recovery, log_state).await?;
+        let mut log = recover(location, name, recovery, &known, log_state).await?;
         if log_state.cut_to.is_some() || Box::pin(audit(location, name, &mut log)).await? {
             break log;
         }
@@ -270,6 +278,7 @@ async fn recover<I: Io>(
     location: &LogLocation<I>,
     name: &TopicPartition,
     recovery: Recovery,
+    known: &Fingerprints,
     log_state: CheckpointedState,
 ) -> Result<Log, RecoverError> {
     let mut recovery = recovery
@@ -284,7 +293,15 @@ async fn recover<I: Io>(
         let step = recovery.step(read.take(), &mut effects);
         perform_all(location, &mut effects).await?;
         match step? {
-            Step::Read(request) => read = Some(read_file(location, request).await?),
+            Step::Read(request) => {
+                let (file, mut bytes) = (request.file, read_file(location, request).await?);
+                if known.disproves(file, &bytes) {
+                    tracing::warn!(partition = %name, %file, "a producer snapshot is not the one that this log wrote; replaying the log instead");
+                    // Recovery discards an empty snapshot.
+                    bytes.clear();
+                }
+                read = Some(bytes);
+            }
             Step::Done(recovered) => break *recovered,
         }
     };
@@ -349,7 +366,7 @@ async fn truncate<I: Io>(
     log: &mut Log,
     offset: i64,
 ) -> Result<(), RecoverError> {
-    let Some(mut truncation) = log.truncate_to(offset, location.io.now().wall) else {
+    let Some(mut truncation) = log.truncate_to(offset, location.io.expiry_now().wall) else {
         return Ok(());
     };
     let was_sent = offset < location.sent_end.load(Ordering::SeqCst);
