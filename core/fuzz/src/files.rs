@@ -96,6 +96,7 @@ fn summary_file(data: &[u8]) {
     _ = summary::SegmentSummary::parse_all(data, owner);
     _ = ottla_core::log::missing::Gap::parse_all(data, owner);
     _ = ottla_core::log::confirmed::parse(data);
+    _ = ottla_core::log::fingerprints::Fingerprints::parse(data);
 }
 
 /// On an undamaged segment, reading one batch at a time returns the same bytes as one large read.

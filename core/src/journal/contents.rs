@@ -6,6 +6,7 @@
 //! | The file | [`Defect`] | Is a loss |
 //! |---|---|---|
 //! | has no frame of the journal that issued the token | `Missing` | yes |
+//! | names a directory that has neither a token nor a release | `TokenRemoved` | yes |
 //! | is shorter than it durably was | `Truncated` | yes |
 //! | lacks a needed frame before the newest | `Damaged` | yes |
 //! | has a frame with one wrong sector after the newest | none: its parity restores it | no |
@@ -13,12 +14,17 @@
 //! | has some other part of a frame there | `Torn` | no: a power loss does that |
 //! | of version 1 is missing, or has a block that is no frame | `Unverified` | no: both can be normal |
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
 
 use bytes::Bytes;
 
 use super::{
-    format::{self, BLOCK, Entry, FILLER, Frame, JournalId, MAGIC, Stamp, Token, UnknownVersion},
+    format::{
+        self, BLOCK, Claim, Entry, FILLER, Frame, JournalId, MAGIC, Stamp, Token, UnknownVersion,
+    },
     parity,
 };
 
@@ -47,6 +53,12 @@ pub enum Defect {
     /// The file is absent, or another journal has taken its place.
     #[error("the journal is missing or was replaced, so acknowledged records may be lost")]
     Missing,
+    /// Nothing shows whether the partition's entries are still valid.
+    #[error(
+        "the partition's token files for the journal (*.snapshot.cleaned, ottla-token-*) were \
+         removed, so acknowledged records may be lost"
+    )]
+    TokenRemoved,
 }
 
 impl Defect {
@@ -65,6 +77,7 @@ pub struct Contents {
     journals: Vec<(JournalId, Option<Defect>)>,
     /// Whether the file consists of frames and zeros.
     is_plain: bool,
+    claims: BTreeSet<Claim>,
 }
 
 impl Contents {
@@ -76,11 +89,15 @@ impl Contents {
     pub fn parse(file: &Bytes) -> Result<Self, UnknownVersion> {
         let mut stamps: BTreeMap<JournalId, BTreeMap<u64, Stamp>> = BTreeMap::new();
         let (mut entries, mut at, mut is_plain) = (Vec::new(), 0, true);
+        let (mut claims, mut first_id) = (BTreeSet::new(), None);
         while at < file.len() {
             match format::parse_frame(&file.slice(at..)) {
                 Some(Ok(frame)) => {
                     at += frame.len;
                     if let Some(stamp) = frame.stamp {
+                        if *first_id.get_or_insert(stamp.journal) == stamp.journal {
+                            claims.extend(frame.claims());
+                        }
                         stamps
                             .entry(stamp.journal)
                             .or_default()
@@ -98,6 +115,7 @@ impl Contents {
         if let Some(stamps) = stamps.values_mut().max_by_key(|it| it.len())
             && let Some(frame) = repair_next(file, stamps)
         {
+            claims.extend(frame.claims());
             stamps.extend(frame.stamp.map(|it| (it.frame, it)));
             entries.extend(frame.into_entries());
         }
@@ -109,6 +127,7 @@ impl Contents {
                 .map(|(id, it)| (*id, check(file, it)))
                 .collect(),
             entries,
+            claims,
         })
     }
 
@@ -116,6 +135,11 @@ impl Contents {
     #[must_use]
     pub fn entries(&self) -> &[Entry] {
         &self.entries
+    }
+
+    /// Whether the partition directory with this name has written entries.
+    pub(super) fn names(&self, dir: &str) -> bool {
+        self.claims.contains(&Claim::new(dir))
     }
 
     /// The most severe defect for a partition that has these token files.

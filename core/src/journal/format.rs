@@ -8,6 +8,7 @@
 //! The first entry has the token 0, and its bytes are the frame's [`Stamp`]. Any other entry
 //! repeats bytes that its segment still has at that position for as long as its token file exists,
 //! so replaying an old one is harmless. Version 1 has no stamp, and a CRC-32C of only the body.
+//! A later entry with the token 0 is padding, or has a [`Claim`] in place of the base offset.
 
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 
@@ -23,6 +24,10 @@ pub const JOURNAL_FILE: &str = "ottla-journal";
 /// An empty subdirectory of a log directory that has a journal. Kafka rejects its name.
 #[doc(hidden)]
 pub const GUARD_DIR: &str = "ottla-journal-needed";
+
+/// An empty file in a partition directory that has given up its tokens, or has never had one.
+#[doc(hidden)]
+pub const RELEASED_FILE: &str = "ottla-released";
 
 /// Frames start and end at multiples of this, so that a torn write cannot damage an earlier frame.
 pub const BLOCK: usize = 4096;
@@ -168,6 +173,22 @@ impl Token {
     }
 }
 
+/// Says that a partition directory has used the journal. It is a hash of the directory's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Claim(i64);
+
+impl Claim {
+    pub(super) fn new(dir: &str) -> Self {
+        let (high, low) = (crc32fast::hash(dir.as_bytes()), crc32c(dir.as_bytes()));
+        Self(i64::from(high) << 32 | i64::from(low) | 1)
+    }
+
+    /// The header of the claim's entry.
+    pub(super) fn header(self) -> (Token, i64, u32) {
+        (Token(0), self.0, 0)
+    }
+}
+
 /// A copy of one write to a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
@@ -257,6 +278,12 @@ pub(super) struct Frame {
 }
 
 impl Frame {
+    pub(super) fn claims(&self) -> impl Iterator<Item = Claim> {
+        let mut body = self.entries.clone();
+        let entries = core::iter::from_fn(move || take_entry(&mut body));
+        entries.filter_map(|it| (it.token == Token(0)).then_some(Claim(it.segment)))
+    }
+
     pub(super) fn into_entries(mut self) -> impl Iterator<Item = Entry> {
         let entries = core::iter::from_fn(move || take_entry(&mut self.entries));
         entries.filter(|entry| entry.token != Token(0))

@@ -7,7 +7,7 @@
 //! error), the partition syncs its segment, so nothing waits for journal space.
 //!
 //! Entries are valid while their [`Token`]'s file is in the partition directory. The partition
-//! syncs its segment and removes that file before any change other than an append. A replay thus
+//! syncs its segment and renames that file before any change other than an append. A replay thus
 //! never restores truncated, compacted or deleted records. See docs/adr/0024.
 //!
 //! | A partition's state | Event | Next state |
@@ -49,11 +49,13 @@ use bytes::Bytes;
 pub use self::contents::{Contents, Defect};
 pub use self::{
     contents::scan,
-    format::{BLOCK, Entry, GUARD_DIR, JOURNAL_FILE, Replay, Token, UnknownVersion, replay},
+    format::{
+        BLOCK, Entry, GUARD_DIR, JOURNAL_FILE, RELEASED_FILE, Replay, Token, UnknownVersion, replay,
+    },
     ring::FrameWrite,
 };
 use self::{
-    format::JournalId,
+    format::{Claim, JournalId},
     ring::{FrameId, Lap, Ring},
 };
 use crate::{limits::JOURNAL_APPEND_BYTES_MAX, marks};
@@ -99,6 +101,7 @@ enum State {
 #[derive(Clone, Copy, Debug)]
 struct Active {
     token: Token,
+    claim: Option<Claim>,
     segment: i64,
     /// Whether a write since the start of the last segment sync has no entry.
     has_gap: bool,
@@ -224,8 +227,13 @@ impl Journal {
             State::Active(active) => {
                 let entry = pieces.zip(u32::try_from(position).ok());
                 let entry = entry.filter(|_| has_space && segment == active.segment);
-                let frame = entry
-                    .and_then(|(pieces, at)| self.ring.push((active.token, segment, at), pieces));
+                let frame = entry.and_then(|(pieces, at)| {
+                    // The claim shares the frame of the oldest needed entry, and so lasts as long.
+                    if let (None, Some(claim)) = (active.next_pinned, active.claim) {
+                        self.ring.push(claim.header(), &[])?;
+                    }
+                    self.ring.push((active.token, segment, at), pieces)
+                });
                 match frame {
                     Some(frame) => active.on_entry(frame, self.ring.lap, &mut self.pins),
                     None => active.has_gap = true,
@@ -382,6 +390,7 @@ impl Journal {
             let active = Active {
                 token,
                 segment,
+                claim: None,
                 // Writes since the last sync have no entries.
                 has_gap: true,
                 unsynced: None,
@@ -389,6 +398,14 @@ impl Journal {
                 next_pinned: None,
             };
             self.partitions.insert(partition, State::Active(active));
+        }
+    }
+
+    /// Gives the name of its directory to a partition that has just acquired a token.
+    #[doc(hidden)]
+    pub fn name_directory(&mut self, partition: PartitionId, dir: &str) {
+        if let Some(State::Active(active)) = self.partitions.get_mut(&partition) {
+            active.claim = Some(Claim::new(dir));
         }
     }
 

@@ -2,6 +2,8 @@
 //!
 //! A token goes only after the segments durably have its entries. The driver performs the steps in
 //! order, and stops at the first error. A later attempt starts again from a new listing.
+//! A token's files become [`RELEASED_FILE`], so a directory that the journal names always has one
+//! of the three. If it has none, that is a loss.
 //!
 //! | a [`Replayer`] finds | the segments | the tokens | the log |
 //! |---|---|---|---|
@@ -12,7 +14,7 @@
 
 use alloc::{string::String, vec::Vec};
 
-use super::{Contents, Defect, Release, Replay, Token, replay};
+use super::{Contents, Defect, RELEASED_FILE, Release, Replay, Token, replay};
 use crate::log::{FileName, Listed};
 
 /// An operation on a partition directory.
@@ -20,8 +22,8 @@ use crate::log::{FileName, Listed};
 pub enum FileOp {
     /// Write to this segment and sync it, unless the operator has deleted it.
     Restore(i64, Vec<Replay>),
-    /// Remove this file if it exists.
-    Remove(String),
+    /// Rename this file to [`RELEASED_FILE`] if it exists.
+    Release(String),
     /// Sync the directory.
     SyncDir,
 }
@@ -58,15 +60,25 @@ impl Release {
 pub struct Replayer<'a> {
     pub(super) files: &'a [Listed],
     tokens: Vec<Token>,
+    /// Whether the directory has records, but neither a token nor a release.
+    is_unmarked: bool,
+    dir: &'a str,
     is_lost: bool,
 }
 
 impl<'a> Replayer<'a> {
-    /// `files` lists the partition's directory. See [`Token::all`] for the guard.
+    /// `files` lists the directory with the name `dir`. See [`Token::all`] for the guard.
     #[must_use]
-    pub fn new(files: &'a [Listed], is_guard_whole: bool) -> Self {
+    pub fn new(dir: &'a str, files: &'a [Listed], is_guard_whole: bool) -> Self {
         let tokens = Token::all(files.iter().map(|it| it.name.as_str()), is_guard_whole);
+        let is_log =
+            |it: &Listed| matches!(FileName::parse(&it.name), Some((FileName::Log(_), None)));
         Self {
+            is_unmarked: is_guard_whole
+                && tokens.is_empty()
+                && files.iter().all(|it| it.name != RELEASED_FILE)
+                && files.iter().any(|it| it.len > 0 && is_log(it)),
+            dir,
             files,
             tokens,
             is_lost: false,
@@ -79,9 +91,18 @@ impl<'a> Replayer<'a> {
         !self.tokens.is_empty()
     }
 
+    /// Whether the result depends on the journal's contents.
+    #[must_use]
+    pub fn needs_contents(&self) -> bool {
+        self.has_tokens() || self.is_unmarked
+    }
+
     /// Why the journal may lack entries for the partition.
     #[must_use]
     pub fn defect(&self, contents: &Contents) -> Option<Defect> {
+        if self.is_unmarked && contents.names(self.dir) {
+            return Some(Defect::TokenRemoved);
+        }
         contents.defect(&self.tokens)
     }
 
@@ -119,7 +140,8 @@ impl<'a> Replayer<'a> {
 /// The steps that void all entries of the partition with these files, without a replay.
 #[must_use]
 pub fn discard(files: &[Listed], is_guarded: bool) -> Vec<Step> {
-    leave(&Replayer::new(files, true).tokens, is_guarded).collect()
+    let tokens = Token::all(files.iter().map(|it| it.name.as_str()), true);
+    leave(&tokens, is_guarded).collect()
 }
 
 fn leave(tokens: &[Token], is_guarded: bool) -> impl Iterator<Item = Step> {
@@ -133,7 +155,7 @@ pub(super) fn remove(tokens: &[Token]) -> impl Iterator<Item = FileOp> {
     let names = tokens
         .iter()
         .flat_map(|it| [it.copy_name(), it.file_name()]);
-    names.map(FileOp::Remove).chain([FileOp::SyncDir])
+    names.map(FileOp::Release).chain([FileOp::SyncDir])
 }
 
 /// The highest recovery point that holds without the journal: the last segment's base offset.

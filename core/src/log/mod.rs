@@ -23,6 +23,8 @@ mod effect;
 pub mod epochs;
 mod files;
 pub mod find;
+#[doc(hidden)]
+pub mod fingerprints;
 mod headers;
 pub mod index;
 #[doc(hidden)]

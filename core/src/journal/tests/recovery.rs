@@ -51,7 +51,7 @@ impl<'a> Directory<'a> {
                     put(&mut segment.durable, it.position, &it.pieces.concat());
                 }
             }
-            Step::File(FileOp::Remove(name)) => {
+            Step::File(FileOp::Release(name)) => {
                 self.names.retain(|it| *it != name);
                 segment.token = None;
             }
@@ -84,7 +84,7 @@ proptest! {
         let journal = parse(&model.file);
         for (id, segment) in (0..).zip(&model.segments) {
             let files = Directory::new(segment, &journal).list();
-            let replay = Replayer::new(&files, id == 0).steps(&journal, false).unwrap();
+            let replay = Replayer::new("t-0", &files, id == 0).steps(&journal, false).unwrap();
             for steps in [replay, model.journal.begin_release(id).steps().unwrap()] {
                 let mut directory = Directory::new(segment, &journal);
                 for step in steps {
@@ -97,6 +97,24 @@ proptest! {
     }
 
     #[test]
+    fn removed_tokens_are_reported_whenever_the_segment_needs_their_entries(
+        ops in proptest::collection::vec(op(), 0..600),
+    ) {
+        let mut model = journaling();
+        for op in &ops {
+            model.journal.name_directory(0, "t-0");
+            model.apply(op);
+        }
+        let (journal, it) = (parse(&model.file), &model.segments[0]);
+        let names = ["00000000000000000000.log", RELEASED_FILE];
+        let files = names.map(|name| Listed { name: name.into(), len: 1 });
+        let defect = |dir, count: usize| Replayer::new(dir, &files[..count], true).defect(&journal);
+        let is_whole = it.durable.starts_with(&it.cached[..it.acknowledged]);
+        prop_assert!(is_whole || defect("t-0", 1) == Some(Defect::TokenRemoved));
+        prop_assert_eq!((defect("t-0", 2), defect("t-1", 1)), (None, None));
+    }
+
+    #[test]
     fn offline_replay_gives_up_entries_only_if_the_loss_is_accepted(
         ops in proptest::collection::vec(op(), 0..200),
         [is_missing, accepts_loss, has_absent] in any::<[bool; 3]>(),
@@ -106,7 +124,7 @@ proptest! {
         let found = if is_missing { Contents::default() } else { parse(&model.file) };
         let mut replay = OfflineReplay::new(found, points, accepts_loss);
         let mut directory = Directory::new(&model.segments[0], &journal);
-        for op in replay.restore(&name, "t-0", Replayer::new(&directory.list(), true)) {
+        for op in replay.restore(&name, "t-0", Replayer::new("t-0", &directory.list(), true)) {
             directory.perform(Step::File(op));
         }
         let is_lost = is_missing && directory.may_have_token;
@@ -134,7 +152,7 @@ proptest! {
 fn a_replay_keeps_the_tokens_of_a_missing_journal() {
     let missing = Contents::default();
     let files = Directory::new(&journaling().segments[0], &missing).list();
-    let (mut replayer, mut point) = (Replayer::new(&files, true), 9);
+    let (mut replayer, mut point) = (Replayer::new("t-0", &files, true), 9);
     assert_eq!(replayer.steps(&missing, true).err(), Some(Defect::Missing));
     assert_eq!((replayer.accept_loss(&mut point), point), (9, 0));
     assert!(replayer.steps(&missing, true).unwrap().is_empty());

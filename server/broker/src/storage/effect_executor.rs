@@ -27,7 +27,7 @@ use ottla_io::{Disk, File, Io, OpenMode};
 use tokio::sync::Notify;
 
 use super::{
-    directory::remove_if_exists, files::OpenFiles, journal::DirectoryJournal,
+    directory::remove_if_exists, files::OpenFiles, fingerprints, journal::DirectoryJournal,
     outbox::ReplicaOutbox, reserve::Reserves,
 };
 
@@ -262,6 +262,9 @@ async fn write_runs<I: Io>(
             at,
             pieces: pieces.clone(),
         });
+        if let FileName::ProducerSnapshot(offset) = file {
+            Box::pin(fingerprints::record(location, offset, &pieces)).await;
+        }
         let written = location.write(file, at, pieces).await;
         location.with_reserve(written, again).await?;
         if let FileName::Log(segment) = file {
@@ -300,7 +303,12 @@ pub(super) async fn perform<I: Io>(location: &LogLocation<I>, effect: Effect) ->
             location.files.forget(location.number, name);
             location.open(name, OpenMode::Create).await.map(|_| ())
         }
-        Effect::Write { file, at, pieces } => location.write(file, at, pieces).await,
+        Effect::Write { file, at, pieces } => {
+            if let FileName::ProducerSnapshot(offset) = file {
+                Box::pin(fingerprints::record(location, offset, &pieces)).await;
+            }
+            location.write(file, at, pieces).await
+        }
         Effect::Sync(name) => location.sync_file(name).await,
         Effect::SyncDir => location.io.disk().sync_dir(&location.dir).await,
         Effect::Truncate { file, len } => match location.open(file, OpenMode::Read).await {
@@ -321,16 +329,7 @@ pub(super) async fn perform<I: Io>(location: &LogLocation<I>, effect: Effect) ->
             opened.truncate(len + 1).await?;
             opened.truncate(len).await
         }
-        Effect::Replace { file, contents } => {
-            location.files.forget(location.number, file);
-            let replaced = location
-                .io
-                .disk()
-                .replace(&location.path(file), contents)
-                .await;
-            location.files.forget(location.number, file);
-            replaced
-        }
+        Effect::Replace { file, contents } => replace(location, file, contents).await,
         Effect::Delete(names) => delete(location, names).await,
         Effect::Remove(names) => {
             for name in names {
@@ -360,6 +359,29 @@ pub(super) async fn perform<I: Io>(location: &LogLocation<I>, effect: Effect) ->
         }
         Effect::Swap(steps) => swap(location, steps).await,
     }
+}
+
+async fn replace<I: Io>(
+    location: &LogLocation<I>,
+    file: FileName,
+    contents: Bytes,
+) -> io::Result<()> {
+    if let FileName::ProducerSnapshot(offset) = file {
+        Box::pin(fingerprints::record(
+            location,
+            offset,
+            std::slice::from_ref(&contents),
+        ))
+        .await;
+    }
+    location.files.forget(location.number, file);
+    let replaced = location
+        .io
+        .disk()
+        .replace(&location.path(file), contents)
+        .await;
+    location.files.forget(location.number, file);
+    replaced
 }
 
 /// An error loses its kind, because the partition cannot roll a swap back as it would a write.

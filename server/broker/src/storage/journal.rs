@@ -16,7 +16,8 @@ use bytes::Bytes;
 pub use ottla_core::journal::offline::JournalRecovery;
 use ottla_core::{
     journal::{
-        Contents, FrameWrite, GUARD_DIR, JOURNAL_FILE, Job, Journal, PartitionId, Release,
+        Contents, FrameWrite, GUARD_DIR, JOURNAL_FILE, Job, Journal, PartitionId, RELEASED_FILE,
+        Release,
         recovery::{Replayer, Step},
     },
     log::{FileName, Listed},
@@ -30,6 +31,18 @@ use super::{
     directory::{META_PROPERTIES, remove_if_exists},
     effect_executor::LogLocation,
 };
+
+/// Voids what the journal has under the name of `dir`. The caller syncs that directory.
+pub(super) async fn mark_released(disk: &impl Disk, dir: &Path) -> io::Result<()> {
+    let path = dir.join(RELEASED_FILE);
+    disk.open(&path, OpenMode::Create).await.map(drop)
+}
+
+fn name_of(dir: &Path) -> &str {
+    dir.file_name()
+        .and_then(|it| it.to_str())
+        .unwrap_or_default()
+}
 
 /// The journal of one log directory.
 pub(super) struct DirectoryJournal {
@@ -111,8 +124,11 @@ impl DirectoryJournal {
     }
 
     /// Begins the replay of the partition with these files.
-    pub(super) fn replayer<'a>(&self, files: &'a [Listed]) -> Replayer<'a> {
-        Replayer::new(files, self.state().is_guard_whole)
+    pub(super) fn replayer<'a>(&self, dir: &'a Path, files: &'a [Listed]) -> Replayer<'a> {
+        let mut state = self.state();
+        let replayer = Replayer::new(name_of(dir), files, state.is_guard_whole);
+        state.is_unexplained &= !replayer.has_tokens();
+        replayer
     }
 
     /// Whether this process's file exists, or could be created now.
@@ -248,9 +264,7 @@ impl DirectoryJournal {
                 Err(start) => start,
             };
             let contents = replay::read(disk, &self.dir).await?;
-            let mut state = self.state();
-            state.machine.on_scanned(start, contents);
-            state.is_unexplained = false;
+            self.state().machine.on_scanned(start, contents);
         }
     }
 
@@ -329,9 +343,14 @@ impl<I: Io> LogLocation<I> {
         let is_created = has_journal && disk.open(&path, OpenMode::Create).await.is_ok();
         if is_created {
             // The token is valid without its copy.
-            _ = disk
-                .open(&self.dir.join(token.copy_name()), OpenMode::Create)
-                .await;
+            let copy = self.dir.join(token.copy_name());
+            if disk
+                .rename(&self.dir.join(RELEASED_FILE), &copy)
+                .await
+                .is_err()
+            {
+                _ = disk.open(&copy, OpenMode::Create).await;
+            }
         }
         let synced = match is_created {
             true => disk.sync_dir(&self.dir).await,
@@ -340,6 +359,9 @@ impl<I: Io> LogLocation<I> {
         let token = (is_created && synced.is_ok()).then_some(token);
         let mut state = self.journal.state();
         state.machine.on_acquired(self.number, token);
+        state
+            .machine
+            .name_directory(self.number, name_of(&self.dir));
         if synced.is_err() {
             // The token file must not outlast the journal.
             state.machine.hold(self.number);

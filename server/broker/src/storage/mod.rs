@@ -18,6 +18,7 @@ mod effect_executor;
 mod empty_batches;
 mod error;
 mod files;
+mod fingerprints;
 mod handle;
 mod hosted_partition;
 mod journal;

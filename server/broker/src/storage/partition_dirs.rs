@@ -194,6 +194,9 @@ impl<I: Io> Shared<I> {
         let created: io::Result<Log> = async {
             let disk = self.io.disk();
             disk.create_dir_all(&location.dir).await?;
+            if location.journal.is_guarded() {
+                super::journal::mark_released(disk, &location.dir).await?;
+            }
             let metadata = checkpoint::format_partition_metadata(&topic_id.to_string());
             disk.replace(&location.path(FileName::PartitionMetadata), metadata)
                 .await?;

@@ -16,8 +16,8 @@ use std::{
 
 use bytes::Bytes;
 use ottla_core::{
-    journal::{self, Contents, Defect, JOURNAL_FILE, Replay, Token},
-    log::FileName,
+    journal::{self, Contents, Defect, JOURNAL_FILE, Replay, Token, recovery::Replayer},
+    log::{FileName, Listed},
 };
 
 use crate::tool::{self, Failure};
@@ -206,13 +206,20 @@ impl LogDir {
                 replays.entry(replay.segment).or_default().push(replay);
             }
         }
+        let listed = files.iter().map(|name| Listed {
+            name: name.clone(),
+            len: fs::metadata(path.join(name)).map_or(0, |it| it.len()),
+        });
+        let listed: Vec<_> = listed.collect();
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let replayer = Replayer::new(&name, &listed, is_guard_whole);
         Ok(PartitionDir {
             log_dir: self,
             path: path.to_owned(),
             // A running node changes the journal while it is read.
             journal_defect: contents
                 .filter(|_| !self.is_live)
-                .and_then(|it| it.defect(&tokens)),
+                .and_then(|it| replayer.defect(it)),
             files,
             replays,
         })

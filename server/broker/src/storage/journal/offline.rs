@@ -54,7 +54,11 @@ pub async fn recover_journal<I: Io>(
         };
         let dir = log_dir.join(&entry.name);
         let files = recovery::list(io, &dir).await?;
-        for op in machine.restore(&name, &entry.name, Replayer::new(&files, is_guard_whole)) {
+        for op in machine.restore(
+            &name,
+            &entry.name,
+            Replayer::new(&entry.name, &files, is_guard_whole),
+        ) {
             replay::perform(io, &dir, op).await?;
         }
     }

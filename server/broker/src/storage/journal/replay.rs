@@ -6,13 +6,11 @@ use std::{
 };
 
 use ottla_core::{
-    journal::{Contents, JOURNAL_FILE, recovery::FileOp},
+    journal::{Contents, JOURNAL_FILE, RELEASED_FILE, recovery::FileOp},
     log::FileName,
     marks,
 };
 use ottla_io::{Disk, File, Io, OpenMode};
-
-use crate::storage::directory::remove_if_exists;
 
 /// Reads the journal of a log directory.
 pub(super) async fn read(disk: &impl Disk, log_dir: &Path) -> io::Result<Contents> {
@@ -37,7 +35,17 @@ pub(super) async fn perform<I: Io>(io: &I, dir: &Path, op: FileOp) -> io::Result
             }
             file.sync_data().await
         }
-        FileOp::Remove(name) => remove_if_exists(io, &dir.join(name)).await,
+        FileOp::Release(name) => {
+            let (from, to) = (dir.join(name), dir.join(RELEASED_FILE));
+            match io.disk().rename(&from, &to).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+                // A release must work on any full disk. The next crash may then report a loss.
+                Err(error) if error.kind() == ErrorKind::StorageFull => {
+                    io.disk().remove_file(&from).await
+                }
+                renamed => renamed,
+            }
+        }
         FileOp::SyncDir => io.disk().sync_dir(dir).await,
     }
 }

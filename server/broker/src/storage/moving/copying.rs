@@ -403,6 +403,7 @@ impl<I: Io> Mover<I> {
 async fn create_future_dir<I: Io>(io: &I, root: &Path, future_dir: &FutureDir) -> io::Result<()> {
     let disk = io.disk();
     disk.create_dir_all(&future_dir.dir).await?;
+    crate::storage::journal::mark_released(disk, &future_dir.dir).await?;
     disk.replace(
         &future_dir.dir.join(MOVE_MARKER_FILE),
         move_marker(future_dir),

@@ -90,3 +90,29 @@ fn high_watermark_in_a_cluster_is_checkpointed_at_its_own_interval() {
         ));
     });
 }
+
+#[test]
+fn empty_producer_snapshot_of_another_log_lets_no_retry_be_stored_twice() {
+    run(|io, dir| async move {
+        let mut builder = BatchBuilder::new().producer(7, 0, 0);
+        builder
+            .push(io.now().wall.0, None, Some("a".as_bytes()))
+            .unwrap();
+        let retried = builder.build();
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
+        let created = storage.create(name(), TOPIC, PartitionConfig::default(), 0);
+        let partition = created.await.unwrap();
+        let appended = partition.append(retried.clone(), Acks::All, Origin::Client);
+        appended.await.unwrap();
+        append(&partition, "b").await;
+        storage.shutdown().await;
+        let path = dir.join("data/orders-0/00000000000000000002.snapshot");
+        let empty = ottla_core::log::snapshot::format(std::iter::empty());
+        io.disk().replace(&path, empty).await.unwrap();
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
+        let partition = storage.get(&name()).unwrap();
+        storage.set_leader(&name(), 1);
+        let appended = partition.append(retried, Acks::All, Origin::Client);
+        assert_eq!(appended.await.unwrap().base_offset, 0);
+    });
+}

@@ -195,3 +195,26 @@ fn log_below_its_recovery_point_is_offline_until_that_loss_is_accepted() {
         assert_eq!(values(&partition, Isolation::LogEnd).await, VALUES[..4]);
     });
 }
+
+#[test]
+fn replica_without_both_token_files_is_offline_until_one_is_put_back() {
+    run(|io, dir| async move {
+        fill_and_crash(&io, &dir).await;
+        let (disk, data) = (io.disk(), dir.join("data"));
+        disk.create_dir_all(&data.join(GUARD_DIR)).await.unwrap();
+        let path = token_files(&io, &dir).await.remove(0);
+        let token = Token::of_file(path.file_name().unwrap().to_str().unwrap()).unwrap();
+        for file in [&path, &path.with_file_name(token.copy_name())] {
+            disk.remove_file(file).await.unwrap();
+        }
+        let result = recover_journal(&io, &data, false).await.unwrap();
+        assert!(result.is_incomplete && result.warnings[0].contains("token files"));
+        for _ in 0..2 {
+            let storage = open(&io, &dir).await;
+            assert!(storage.get(&name()).unwrap().fault().is_some());
+            storage.shutdown().await;
+        }
+        disk.replace(&path, Bytes::new()).await.unwrap();
+        assert_eq!(restart_without_tail(&io, &dir).await, VALUES);
+    });
+}
