@@ -66,6 +66,18 @@ pub(super) struct Verifications {
 }
 
 impl Partition {
+    /// On the leader: its epoch, and whether the log may have a marker of the producer's epoch.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn marker_history(&self, producer: ProducerIdAndEpoch) -> Option<(i32, bool)> {
+        let entry = self.log.producers().get(producer.id);
+        let has_marker = entry
+            .is_some_and(|it| it.producer_epoch == producer.epoch && it.coordinator_epoch >= 0);
+        self.replication
+            .is_leader()
+            .then(|| (self.replication.epoch(), has_marker))
+    }
+
     pub(super) fn on_transaction_input(
         &mut self,
         now: Now,

@@ -9,7 +9,7 @@
 //! | empty | a write | it waits, and a verification starts |
 //! | waiting | a write | it waits |
 //! | waiting | a marker that may end the verified transaction | the response will be void |
-//! | waiting | a confirmation that is void | the verification starts again |
+//! | waiting | a confirmation that is void | the verification starts again; in version 1 it only selects the error |
 //! | waiting | any other response | the writes with that claim proceed or fail, and a verification starts for the next |
 
 use alloc::{
@@ -89,6 +89,24 @@ pub struct Verification {
     ticket: Ticket,
     /// What the coordinator must confirm.
     pub claim: Claim,
+    /// Whether a marker has voided a confirmation of these writes.
+    #[serde(skip)]
+    is_repeated: bool,
+}
+
+impl Verification {
+    /// The result to report for the coordinator's response. After a marker, a confirmation in
+    /// version 1 may be for the next transaction, so the producer must send its writes again.
+    ///
+    /// # Errors
+    /// If the writes must not be appended.
+    #[doc(hidden)]
+    pub fn result(&self, response: Result<(), VerificationError>) -> Result<(), VerificationError> {
+        match self.is_repeated && !self.claim.adds_partition {
+            true => response.and(Err(VerificationError::Unavailable)),
+            false => response,
+        }
+    }
 }
 
 /// Why a claim was not confirmed.
@@ -160,6 +178,7 @@ impl<T> Queue<T> {
         Some(Verification {
             ticket: *ticket,
             claim: claim.clone(),
+            is_repeated: false,
         })
     }
 }
@@ -212,12 +231,14 @@ impl<T> Verifier<T> {
     ) -> (Vec<(Ticket, T)>, Option<Verification>) {
         let producer_id = verification.claim.producer.id;
         let queue = self.queues.get_mut(&producer_id);
-        let Some(queue) = queue.filter(|it| it.verification().as_ref() == Some(verification))
-        else {
+        let is_awaited =
+            |it: Verification| it.ticket == verification.ticket && it.claim == verification.claim;
+        let Some(queue) = queue.filter(|it| it.verification().is_some_and(is_awaited)) else {
             return (Vec::new(), None);
         };
         let mut released = Vec::new();
-        if !(core::mem::take(&mut queue.is_void) && is_confirmed) {
+        let is_repeated = core::mem::take(&mut queue.is_void) && is_confirmed;
+        if !is_repeated {
             while let Some((ticket, _, write)) = queue
                 .writes
                 .pop_front_if(|(_, claim, _)| *claim == verification.claim)
@@ -225,7 +246,9 @@ impl<T> Verifier<T> {
                 released.push((ticket, write));
             }
         }
-        let next = queue.verification();
+        let next = queue
+            .verification()
+            .map(|it| Verification { is_repeated, ..it });
         if next.is_none() {
             self.queues.remove(&producer_id);
         }

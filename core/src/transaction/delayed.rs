@@ -62,6 +62,13 @@ pub struct LastRequests {
 }
 
 impl LastRequests {
+    /// The order of a sender's last request.
+    #[must_use]
+    pub fn order(&self, sender: Sender) -> Option<u64> {
+        let last = self.recent.get(&sender).or_else(|| self.older.get(&sender));
+        last.map(|(order, _)| *order)
+    }
+
     /// Judges and records a request. `returned` is when this broker became its coordinator, if it
     /// may have been that before.
     pub fn admit(

@@ -7,6 +7,8 @@
 //! Each request chooses its protocol. In version 2, the end of a transaction bumps the producer
 //! epoch, which fences that transaction's delayed requests. Earlier versions keep the epoch.
 
+#[doc(hidden)]
+pub mod challenge;
 mod config;
 #[doc(hidden)]
 pub mod delayed;

@@ -17,7 +17,10 @@ use std::{
     sync::{Arc, Mutex, atomic::AtomicBool},
 };
 
-use ottla_core::{replication::Throttle, transaction::delayed::LastRequests};
+use ottla_core::{
+    replication::Throttle,
+    transaction::{challenge::Challenges, delayed::LastRequests},
+};
 use ottla_io::Io;
 
 pub(crate) use self::{
@@ -61,6 +64,8 @@ pub struct Broker<I: Io> {
     pub(crate) transactions: Transactions<I>,
     /// Detects delayed requests of transaction version 1.
     pub(crate) last_transaction_requests: Mutex<LastRequests>,
+    /// Detects abandoned requests of transaction version 1.
+    pub(crate) transaction_challenges: Mutex<Challenges>,
     /// The share partitions that this node leads, its share sessions and its share coordinator.
     pub(crate) shares: Arc<Shares<I>>,
     /// The cache of incremental fetch sessions (KIP-227).

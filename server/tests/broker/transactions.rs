@@ -25,6 +25,9 @@ const SMALL: [&str; 2] = [
     "offsets.topic.num.partitions=1",
 ];
 
+const LOADING: i16 = ErrorCode::CoordinatorLoadInProgress as i16;
+const CHALLENGED: (ErrorCode, i64) = (ErrorCode::NotEnoughReplicas, -1);
+
 struct Link<'a>(&'a TestBroker, RealStream);
 
 impl<'a> Link<'a> {
@@ -91,6 +94,19 @@ impl<'a> Link<'a> {
             it.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
         })
         .await;
+    }
+
+    /// Starts a transaction with the partition and the group, ends it, and starts another.
+    async fn begin_second(&mut self, id: i64, commits: bool) {
+        self.begin(id).await;
+        self.succeed(&add_offsets(id), |it| it.error_code).await;
+        self.succeed(&end(id, commits), |it| it.error_code).await;
+        self.begin(id).await;
+        self.succeed(&add_offsets(id), |it| it.error_code).await;
+    }
+
+    async fn commit_offsets(&mut self, version: i16, id: i64) -> i16 {
+        self.call(version, &commit_offsets(id)).await.topics[0].partitions[0].error_code
     }
 
     async fn write(&mut self, request: &ProduceRequest) -> (ErrorCode, i64) {
@@ -208,7 +224,79 @@ fn requests_on_a_replaced_connection_do_not_affect_the_next_transaction() {
         abandoned.remove(0).expect_close(7, &write(1)).await;
         // Flink ends a transaction from another process.
         let mut resumed = Link::open(&env).await;
-        assert_eq!(resumed.call(3, &end(id, false)).await.error_code, 0);
+        for code in [LOADING, 0] {
+            assert_eq!(resumed.call(3, &end(id, false)).await.error_code, code);
+        }
+        env
+    });
+}
+
+fn batch(id: i64, sequence: i32) -> BatchBuilder {
+    BatchBuilder::new()
+        .producer(id, 0, sequence)
+        .transactional(true)
+}
+
+#[test]
+fn abandoned_requests_do_not_join_the_next_transaction_and_retried_ones_do() {
+    with_broker(&SMALL, |env| async move {
+        let (abandoned, mut link) = (Link::open(&env).await, Link::open(&env).await);
+        let id = link.set_up().await;
+        link.begin_second(id, false).await;
+        let proxied = Link::open(&env).await;
+        for mut old in [abandoned, proxied] {
+            for sequence in 0..5 {
+                let request = produce(batch(id, sequence), &[(1, "old")]);
+                assert_eq!(old.write(&request).await, CHALLENGED);
+            }
+            assert_eq!(old.commit_offsets(3, id).await, LOADING);
+        }
+        let (mut leader, mut group) = (Link::open(&env).await, Link::open(&env).await);
+        for result in [CHALLENGED, (ErrorCode::None, 1)] {
+            assert_eq!(
+                leader.write(&produce(batch(id, 0), &[(1, "new")])).await,
+                result
+            );
+        }
+        for code in [ErrorCode::UnknownTopicOrPartition as i16, 0] {
+            assert_eq!(group.commit_offsets(1, id).await, code);
+        }
+        env
+    });
+}
+
+#[test]
+fn old_requests_on_a_newer_connection_are_challenged_and_the_producers_own_are_not() {
+    for commits in [false, true] {
+        with_broker(&SMALL, move |env| async move {
+            let mut link = Link::open(&env).await;
+            let id = link.set_up().await;
+            link.begin_second(id, commits).await;
+            let mut proxied = Link::open(&env).await;
+            assert_eq!(proxied.commit_offsets(3, id).await, LOADING);
+            assert_eq!(proxied.call(3, &end(id, true)).await.error_code, LOADING);
+            let request = produce(batch(id, 0), &[(1, "new")]);
+            assert_eq!(link.write(&request).await, (ErrorCode::None, 1));
+            assert_eq!(link.commit_offsets(3, id).await, 0);
+            assert_eq!(link.call(3, &end(id, false)).await.error_code, 0);
+            env
+        });
+    }
+}
+
+#[test]
+fn abandoned_batch_of_kafkajs_fails_the_next_transaction() {
+    with_broker(&SMALL, |env| async move {
+        let (mut leader, mut link) = (Link::open(&env).await, Link::open(&env).await);
+        let id = link.set_up().await;
+        link.begin_second(id, false).await;
+        for (value, code) in [
+            ("old", ErrorCode::None),
+            ("new", ErrorCode::OutOfOrderSequenceNumber),
+        ] {
+            let request = produce(batch(id, 0).leader_epoch(0), &[(1, value)]);
+            assert_eq!(leader.write(&request).await.0, code);
+        }
         env
     });
 }

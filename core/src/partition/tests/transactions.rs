@@ -140,3 +140,17 @@ fn deposed_leader_fails_waiting_writes_and_ignores_their_confirmation() {
         (0, 0, [ErrorCode::NotLeaderOrFollower].into())
     );
 }
+
+#[test]
+fn next_transaction_does_not_confirm_a_write_that_waited_during_an_abort() {
+    let mut world = World::new(FlushPolicy::Synced);
+    world.write(0, 0, false);
+    world.abort(0, false);
+    for _ in 0..2 {
+        world.verify(world.verifications[0].result(Ok(())));
+    }
+    assert_eq!(
+        world.summary(),
+        (1, 1, [ErrorCode::NotEnoughReplicas].into())
+    );
+}

@@ -635,6 +635,14 @@ impl<I: Io> PartitionHandle<I> {
         matches!(found, Ok(Some(_)))
     }
 
+    /// See [`Partition::marker_history`].
+    pub(crate) fn marker_history(
+        &self,
+        producer: ottla_core::partition::ProducerIdAndEpoch,
+    ) -> Option<(i32, bool)> {
+        self.hosted.state().partition()?.marker_history(producer)
+    }
+
     /// The active producers, as DescribeProducers reports them.
     pub fn producers(&self) -> Result<Producers, QueryError> {
         self.query(Partition::producers)

@@ -42,7 +42,10 @@ impl Verifications {
         let job = VerificationJob {
             partition: partition.clone(),
             claim: verification.claim.clone(),
-            report: Box::new(move |verdict| report(verification, verdict)),
+            report: Box::new(move |response| {
+                let verdict = verification.result(response);
+                report(verification, verdict);
+            }),
         };
         // The receiver is gone only when the broker has stopped.
         let _ = self.sender.send(job);

@@ -40,6 +40,32 @@ pub(crate) enum Step<'a> {
     },
 }
 
+impl Step<'_> {
+    pub(super) fn destination(self) -> u64 {
+        match self {
+            Self::Add { id } | Self::End { id } => hash((0, id)),
+            Self::CommitOffsets { id, group } => hash((1, id, group)),
+            Self::Produce { id, to } => hash((2, id, &to.topic, to.partition)),
+            Self::Marker {
+                coordinator_epoch,
+                to,
+                ..
+            } => hash((3, coordinator_epoch, &to.topic, to.partition)),
+        }
+    }
+}
+
+/// The connection that a producer last used for the destination of `step`.
+pub(super) fn last_connection<I: Io>(
+    broker: &Broker<I>,
+    producer: ProducerIdAndEpoch,
+    step: Step<'_>,
+) -> Option<u64> {
+    let last = broker.last_transaction_requests.lock();
+    last.unwrap_or_else(PoisonError::into_inner)
+        .order((producer, step.destination()))
+}
+
 /// Checks that a request is not one of an earlier transaction.
 pub(crate) fn check<I: Io>(
     broker: &Broker<I>,
@@ -48,30 +74,14 @@ pub(crate) fn check<I: Io>(
     step: Step<'_>,
 ) -> Result<(), ErrorCode> {
     let connection = context.connection.id;
-    let (destination, order, returned) = match step {
+    let (order, returned) = match step {
         // An unconfirmed one adds no records, so it need not wait for a retry.
-        Step::Add { id } => (hash((0, id)), connection, None),
-        Step::End { id } => (
-            hash((0, id)),
-            connection,
-            broker.transactions.returned_at(id),
-        ),
-        Step::CommitOffsets { id, group } => (
-            hash((1, id, group)),
-            connection,
-            broker.groups.returned_at(group),
-        ),
+        Step::Add { .. } => (connection, None),
+        Step::End { id } => (connection, broker.transactions.returned_at(id)),
+        Step::CommitOffsets { group, .. } => (connection, broker.groups.returned_at(group)),
         // Sequence numbers reveal a retry that another leader has appended.
-        Step::Produce { id, to } => (hash((2, id, &to.topic, to.partition)), connection, None),
-        Step::Marker {
-            coordinator_epoch,
-            attempt,
-            to,
-        } => (
-            hash((3, coordinator_epoch, &to.topic, to.partition)),
-            attempt,
-            None,
-        ),
+        Step::Produce { .. } => (connection, None),
+        Step::Marker { attempt, .. } => (attempt, None),
     };
     let last = broker.last_transaction_requests.lock();
     let mut last = last.unwrap_or_else(PoisonError::into_inner);
@@ -80,7 +90,7 @@ pub(crate) fn check<I: Io>(
         connected: context.connection.since,
         at: broker.io.now().monotonic,
     };
-    match last.admit((producer, destination), arrival, returned) {
+    match last.admit((producer, step.destination()), arrival, returned) {
         Verdict::Current => Ok(()),
         Verdict::Unconfirmed => Err(ErrorCode::CoordinatorNotAvailable),
         Verdict::Stale => {
@@ -95,7 +105,7 @@ pub(crate) fn is_stale(error_code: i16) -> bool {
     error_code == ErrorCode::NetworkException as i16
 }
 
-fn hash(value: impl Hash) -> u64 {
+pub(super) fn hash(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()

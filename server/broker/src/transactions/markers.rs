@@ -17,7 +17,7 @@ use ottla_wire::{
     },
 };
 
-use super::{Codes, attempt::Attempt, by_topic};
+use super::{Codes, attempt::Attempt, by_topic, challenge};
 use crate::{
     broker::Broker,
     channel::{Channel, Entry},
@@ -117,6 +117,7 @@ pub(crate) async fn write<I: Io>(
             ErrorCode::UnknownTopicOrPartition
         };
     };
+    challenge::on_marker(broker, &partition, marker);
     if *name.topic == *OFFSETS_TOPIC {
         // The group coordinator must also resolve the transaction's offsets.
         return match broker.groups.write_marker(name.partition, marker).await {

@@ -3,6 +3,7 @@
 //! function calls.
 
 pub(crate) mod attempt;
+pub(crate) mod challenge;
 pub(crate) mod delayed;
 pub(crate) mod markers;
 pub(crate) mod verification;

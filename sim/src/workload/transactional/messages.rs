@@ -72,18 +72,27 @@ impl Connections {
         }
     }
 
-    /// Sends a request, with retries. Returns the producer id and epoch to use from now on.
-    pub(super) async fn send(&mut self, message: &Message) -> Result<ProducerIdAndEpoch, RawError> {
+    fn connection(&mut self, message: &Message) -> &mut RawClient {
         let destination = match &message.step {
             Step::Produce(partition, _) | Step::Marker(partition, _) => partition.to_string(),
             Step::CommitOffset(_) => GROUP.to_owned(),
             _ => message.id.to_string(),
         };
         let ModelClient { io, bootstrap, .. } = &self.client;
-        let raw = self
-            .open
+        self.open
             .entry(destination)
-            .or_insert_with(|| RawClient::new(io.clone(), bootstrap.clone()));
+            .or_insert_with(|| RawClient::new(io.clone(), bootstrap.clone()))
+    }
+
+    /// Sends a request that its producer has given up on, and therefore does not retry.
+    pub(super) async fn send_abandoned(&mut self, message: &Message) {
+        drop(message.send_once(self.connection(message)).await);
+    }
+
+    /// Sends a request, with retries. Returns the producer id and epoch to use from now on.
+    pub(super) async fn send(&mut self, message: &Message) -> Result<ProducerIdAndEpoch, RawError> {
+        let io = self.client.io.clone();
+        let raw = self.connection(message);
         for attempt in 0..ATTEMPTS_MAX {
             match message
                 .send_once(raw)

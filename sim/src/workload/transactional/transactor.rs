@@ -237,7 +237,7 @@ impl Transactor<'_> {
             .into_iter()
             .for_each(|writes| record(name, Intent::Committed(writes)));
         if !self.sender.is_version_2 {
-            // In the old protocol, a request on a new connection belongs to the next transaction.
+            // In the old protocol, a request that is retried belongs to the next transaction.
             self.sent.clear();
             return Ok(true);
         }
@@ -265,6 +265,17 @@ impl Transactor<'_> {
             self.send_in_background(write.clone());
         }
         self.end(name, None).await?;
+        let keeps_epoch =
+            !races && !self.sender.is_version_2 && self.transactions.is_multiple_of(2);
+        if keeps_epoch && let Step::Produce(partition, _) = &write.step {
+            // The write arrives when the next transaction has added its partition.
+            self.send(Step::AddPartition(partition.clone())).await?;
+            self.connections.send_abandoned(&write).await;
+            self.sequences
+                .entry(partition.clone())
+                .and_modify(|it| *it -= 1);
+            return Ok(true);
+        }
         if !races {
             self.plan
                 .client

@@ -25,10 +25,7 @@ use super::shared::{call_coordinator, resolve};
 use crate::{
     broker::Broker,
     context::RequestContext,
-    transactions::{
-        delayed::{self, Step},
-        verification,
-    },
+    transactions::{challenge, delayed, verification},
 };
 
 /// The first version that adds the group to the transaction (KIP-890).
@@ -50,9 +47,9 @@ pub(crate) async fn handle<I: Io>(
         id: request.producer_id,
         epoch: request.producer_epoch,
     };
-    let (id, group) = (&request.transactional_id, &request.group_id);
-    let step = Step::CommitOffsets { id, group };
-    if !adds_partition && let Err(code) = delayed::check(broker, context, producer, step) {
+    let names = (&*request.transactional_id, &*request.group_id);
+    let check = || challenge::check_offsets(broker, context, producer, names, digest(&topics));
+    if !adds_partition && let Err(code) = check() {
         for (topic, results) in topics.iter().zip(&mut response.topics) {
             let rejected = |it: &CommitPartition| partition(it.partition, code as i16);
             results
@@ -100,6 +97,13 @@ pub(crate) async fn handle<I: Io>(
         }
     }
     response
+}
+
+/// Recognizes a retry, which may list its partitions in another order.
+fn digest(topics: &[CommitTopic]) -> i64 {
+    let partitions = topics.iter().flat_map(|it| &it.partitions);
+    let digests = partitions.map(|it| it.offset ^ (i64::from(it.partition) << 40));
+    digests.fold(0, i64::wrapping_add)
 }
 
 /// The topics with their known partitions, and a response with errors for the others.

@@ -15,7 +15,10 @@ use crate::{
     context::RequestContext,
     handlers::groups::find_coordinator::ensure_topic,
     storage::TopicPartition,
-    transactions::delayed::{self, Step},
+    transactions::{
+        challenge,
+        delayed::{self, Step},
+    },
 };
 
 pub(crate) async fn handle<I: Io>(
@@ -39,7 +42,8 @@ pub(crate) async fn handle<I: Io>(
             partitions: vec![TopicPartition::new(OFFSETS_TOPIC, index)],
             bumps_epoch: false,
         };
-        change(broker, id, command).await
+        let added = change(broker, id, command).await;
+        added.inspect(|_| challenge::on_added(broker, context, producer, id))
     };
     let code = added.await.err().unwrap_or(ErrorCode::None);
     AddOffsetsToTxnResponse {

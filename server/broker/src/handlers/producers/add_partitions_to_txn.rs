@@ -27,6 +27,7 @@ use crate::{
     handlers::{fan_out::fan_out, topics::internal_topics::is_internal},
     storage::TopicPartition,
     transactions::{
+        challenge,
         delayed::{self, Step},
         verification::add_or_verify,
     },
@@ -117,6 +118,9 @@ async fn add<I: Io>(
         true => add_or_verify(broker, claim, partitions, is_from_broker).await,
         false => rejected,
     };
+    if !is_from_broker && codes.values().next() == Some(&ErrorCode::None) {
+        challenge::on_added(broker, context, claim.producer, id);
+    }
     let results = topics.iter().map(|topic| {
         let name: Arc<str> = Arc::from(&*topic.name);
         let partitions = topic.partitions.iter().map(|&partition_index| {

@@ -8,11 +8,7 @@ use ottla_io::Io;
 use ottla_wire::messages::{EndTxnRequest, EndTxnResponse};
 
 use super::{change, compatible};
-use crate::{
-    broker::Broker,
-    context::RequestContext,
-    transactions::delayed::{self, Step},
-};
+use crate::{broker::Broker, context::RequestContext, transactions::challenge};
 
 /// The first version that bumps the producer epoch (KIP-890).
 const BUMPS_EPOCH: i16 = 5;
@@ -32,7 +28,7 @@ pub(crate) async fn handle<I: Io>(
     );
     let ended = async {
         if !bumps_epoch {
-            delayed::check(broker, context, producer, Step::End { id })?;
+            challenge::check_end(broker, context, producer, id, request.committed).await?;
         }
         let command = Command::End {
             producer,

@@ -14,7 +14,7 @@ use ottla_wire::{
 };
 
 use super::{change, compatible};
-use crate::{broker::Broker, context::RequestContext};
+use crate::{broker::Broker, context::RequestContext, transactions::challenge};
 
 /// Returns the producer's id and epoch.
 pub async fn handle<I: Io>(
@@ -44,6 +44,7 @@ pub async fn handle<I: Io>(
             },
         )
         .await
+        .inspect(|next| challenge::on_init(broker, context, *next, id))
         {
             Ok(next) => InitProducerIdResponse {
                 producer_id: next.id,

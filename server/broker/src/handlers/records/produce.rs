@@ -9,7 +9,7 @@ use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::future::{BoxFuture, Either, FutureExt, select};
 use ottla_core::{
-    batch::{RecordViolation, Rules, ValidationError},
+    batch::{BatchHeader, RecordViolation, Rules, ValidationError},
     partition::{Input, ProducerIdAndEpoch, TransactionInput},
     security::acl::Operation,
     time::{Instant, Timestamp},
@@ -34,6 +34,7 @@ use crate::{
     handlers::{partition_lookup, topics::internal_topics::is_internal},
     storage::{Acks, AppendError, Appended, PartitionHandle, TopicCompression, TopicPartition},
     transactions::{
+        challenge,
         delayed::{self, Step},
         verification,
     },
@@ -54,6 +55,9 @@ const LOCAL_SYNC_TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
 /// The client id of Kafka's own tools, which may write to internal topics.
 const ADMIN_CLIENT: &str = "__admin_client";
+
+/// Explains a [`challenge`] in the client's log.
+const CHALLENGE: &str = "retry to confirm that the batch is not from an aborted transaction";
 
 /// A partition's response, or the append that will produce it.
 enum PartitionResult {
@@ -79,6 +83,8 @@ struct Target<I: Io> {
     transaction: Option<(Str, bool)>,
     /// See [`reused_sequences`].
     may_reuse_sequences: bool,
+    /// The header of a batch that is subject to a [`challenge`].
+    doubtful: Option<BatchHeader>,
 }
 
 /// A partition's index, and its target or the reason why there is none.
@@ -127,7 +133,7 @@ pub async fn handle<I: Io>(
     let (topics, jobs) = resolve(broker, context, request, acks, now.wall);
     let connection = context.connection.id;
     let (verdicts, turn) = broker.validation.run(&broker.io, connection, jobs).await;
-    let started_topics = append_all(broker, topics, verdicts);
+    let started_topics = append_all(broker, context, topics, verdicts);
     drop(turn);
     let request_timeout = match acks {
         Some(Acks::All) => broker.io.sleep(timeout).left_future(),
@@ -237,10 +243,12 @@ fn resolve<I: Io>(
                 }
                 false => None,
             };
+            let doubtful = doubtful(context, &records);
             jobs.push(Job { records, rules });
             Ok(Target {
                 may_reuse_sequences: context.api_version <= reused_sequences::VERSION_MAX
                     || matches!(transaction, Some((_, false))),
+                doubtful,
                 transaction,
                 partition,
                 acks,
@@ -291,6 +299,15 @@ fn claim<I: Io>(
     Ok(verification::is_required(broker, adds_partition).then(|| (id.detach(), adds_partition)))
 }
 
+/// See [`Target::doubtful`].
+fn doubtful(context: &RequestContext, records: &[u8]) -> Option<BatchHeader> {
+    if context.api_version >= ADDS_PARTITIONS || !is_transactional(records) {
+        return None;
+    }
+    let header = *batches_in(records).next()?.ok()?.header();
+    (!reused_sequences::is_kafkajs(context, &header)).then_some(header)
+}
+
 fn rules<I: Io>(partition: &PartitionHandle<I>, context: &RequestContext, now: Timestamp) -> Rules {
     let config = partition.config();
     let mut rules = Rules::new(&config.log, now);
@@ -304,6 +321,7 @@ fn rules<I: Io>(partition: &PartitionHandle<I>, context: &RequestContext, now: T
 /// Starts the append of each valid batch. `verdicts` has one entry for each target.
 fn append_all<I: Io>(
     broker: &Arc<Broker<I>>,
+    context: &RequestContext,
     topics: Vec<Topic<Resolved<I>>>,
     verdicts: Vec<Verdict>,
 ) -> Vec<Topic<PartitionResult>> {
@@ -321,6 +339,10 @@ fn append_all<I: Io>(
             true => reused_sequences::retain(&target.partition, validated.batch.bytes()),
             false => None,
         };
+        if let Some(header) = &target.doubtful {
+            challenge::check_produce(broker, context, &target.partition, header)
+                .map_err(|code| Rejection::new(code, CHALLENGE))?;
+        }
         let mut appended = match target.transaction {
             None => target
                 .partition

@@ -1,0 +1,206 @@
+//! Proof that a version 1 request belongs to its producer's current transaction.
+//!
+//! An abandoned request can have the same bytes as a request of the next transaction, but only a
+//! live producer reacts to a response. The broker therefore challenges a doubtful request with a
+//! retriable error. If the request comes again on that connection, it and all that follows it were
+//! sent after the challenge. The time of the challenge is then the connection's proof.
+//!
+//! | the producer's epoch has, at the destination | request | proof that admits it |
+//! | --- | --- | --- |
+//! | no ended transaction | any | none |
+//! | only commits | Produce | none, because sequence numbers reveal a duplicate |
+//! | only commits | another | any |
+//! | an abort | any | one from after the abort |
+//! | transactions that this leader did not see end | any | one from after its first request |
+//!
+//! A producer that opens a connection for every request could never answer a challenge. Its proof
+//! is the time when the connection was accepted.
+
+#[cfg(test)]
+mod tests;
+
+use alloc::collections::BTreeMap;
+
+use super::delayed::{Arrival, Sender};
+use crate::{partition::ProducerIdAndEpoch, time::Instant};
+
+/// The entries in each of a table's two generations. A forgotten entry costs a challenge.
+const ENTRIES_MAX: usize = if cfg!(test) { 4 } else { 50_000 };
+
+/// After this many requests to its coordinator, each on a new connection, a producer is taken to
+/// use no connection twice. They span a whole transaction and the start of the next.
+const SINGLE_USE_REQUESTS: u8 = 3;
+
+/// The most challenges of one offset commit. Each attempt to write a marker counts as an abort, and
+/// clients limit their retries.
+const CHALLENGES_MAX: u8 = 3;
+
+/// A request that could affect the wrong transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// Produce, with its base sequence.
+    Produce(i32),
+    /// TxnOffsetCommit, with a digest of its offsets.
+    CommitOffsets(i64),
+    /// EndTxn, and whether it commits.
+    End(bool),
+}
+
+/// A producer at a partition or coordinator that this broker leads.
+#[derive(Clone, Copy, Debug)]
+pub struct Destination {
+    /// The producer and the destination.
+    pub sender: Sender,
+    /// Changes whenever another broker may have led the destination.
+    pub term: u64,
+    /// Whether a transaction of the producer's epoch may have ended there.
+    pub may_have_ended: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct History {
+    term: u64,
+    has_ended: bool,
+    /// No abort was requested later.
+    aborted: Option<Instant>,
+    /// The aborts since the last admitted request, less the challenges. Each may have left an equal
+    /// offset commit on one connection, because KafkaJS keeps a connection after a timeout.
+    abandoned: u8,
+}
+
+/// A pipelining producer retries its first rejected batch, or else repeats an earlier batch.
+#[derive(Clone, Copy, Debug)]
+struct Challenge {
+    at: Instant,
+    first: Kind,
+    last: Kind,
+}
+
+/// A map that forgets its least recently written entries.
+#[derive(Debug)]
+struct Recent<K, V>(BTreeMap<K, V>, BTreeMap<K, V>);
+
+impl<K, V> Default for Recent<K, V> {
+    fn default() -> Self {
+        Self(BTreeMap::new(), BTreeMap::new())
+    }
+}
+
+impl<K: Ord, V: Copy> Recent<K, V> {
+    fn get(&self, key: &K) -> Option<V> {
+        self.0.get(key).or_else(|| self.1.get(key)).copied()
+    }
+
+    fn insert(&mut self, key: K, value: V) {
+        self.0.insert(key, value);
+        if self.0.len() >= ENTRIES_MAX {
+            self.1 = core::mem::take(&mut self.0);
+        }
+    }
+
+    fn remove(&mut self, key: &K) -> Option<V> {
+        self.0.remove(key).or(self.1.remove(key))
+    }
+}
+
+/// One broker's challenges and proofs. [`Arrival::order`] identifies a connection.
+#[derive(Debug, Default)]
+pub struct Challenges {
+    histories: Recent<Sender, History>,
+    pending: Recent<(Sender, u64), Challenge>,
+    proofs: Recent<(ProducerIdAndEpoch, u64), Instant>,
+    /// The last connection and the request count of producers that have used no connection twice.
+    single_use: Recent<ProducerIdAndEpoch, (u64, u8)>,
+}
+
+impl Challenges {
+    /// The coordinator returns an epoch. A request with that epoch follows the response.
+    pub fn on_init(&mut self, mut coordinator: Destination, arrival: Arrival) {
+        let producer = coordinator.sender.0;
+        if self.histories.get(&coordinator.sender).is_none() {
+            coordinator.may_have_ended = false;
+            let history = self.history(coordinator, arrival.at);
+            self.histories.insert(coordinator.sender, history);
+            self.single_use.insert(producer, (arrival.order, 0));
+        }
+        self.proofs.insert((producer, arrival.order), arrival.at);
+    }
+
+    /// The coordinator adds partitions for a producer that has not left this connection. Its
+    /// requests from before an abort have therefore been read.
+    pub fn on_added(&mut self, producer: ProducerIdAndEpoch, arrival: Arrival) {
+        if self.proofs.get(&(producer, arrival.order)).is_some() {
+            self.proofs.insert((producer, arrival.order), arrival.at);
+        }
+    }
+
+    /// The producer sends a request to its coordinator.
+    pub fn on_coordinator_request(&mut self, producer: ProducerIdAndEpoch, connection: u64) {
+        if let Some((last, count)) = self.single_use.remove(&producer)
+            && last < connection
+        {
+            self.single_use
+                .insert(producer, (connection, count.saturating_add(1)));
+        }
+    }
+
+    /// A transaction is about to end. With `abandons`, its requests may still be in the network.
+    pub fn on_end(&mut self, destination: Destination, abandons: bool, now: Instant) {
+        let mut history = self.history(destination, now);
+        history.has_ended = true;
+        if abandons {
+            history.aborted = Some(now);
+            history.abandoned = (history.abandoned + 1).min(CHALLENGES_MAX);
+        }
+        self.histories.insert(destination.sender, history);
+    }
+
+    /// Whether to handle a request. Otherwise the broker must return a retriable error.
+    pub fn admit(&mut self, destination: Destination, kind: Kind, arrival: Arrival) -> bool {
+        let (sender, producer) = (destination.sender, destination.sender.0);
+        let mut history = self.history(destination, arrival.at);
+        let needs_any = history.has_ended && !matches!(kind, Kind::Produce(_));
+        let required = history.aborted.or(needs_any.then_some(Instant(0)));
+        let single_use = self.single_use.get(&producer);
+        let is_single_use = single_use.is_some_and(|(_, count)| count >= SINGLE_USE_REQUESTS);
+        let mut proof = (self.proofs.get(&(producer, arrival.order)))
+            .max(is_single_use.then_some(arrival.connected))
+            .max((!history.has_ended).then_some(Instant(0)));
+        let pending = self.pending.remove(&(sender, arrival.order));
+        let pending = pending.filter(|it| Some(it.at) >= required);
+        if history.abandoned == 0 || !matches!(kind, Kind::CommitOffsets(_)) {
+            let answered = pending.filter(|it| kind == it.first || kind == it.last);
+            proof = proof.max(answered.map(|it| it.at));
+        }
+        if let Some(proof) = proof {
+            self.proofs.insert((producer, arrival.order), proof);
+        }
+        let is_admitted = proof >= required;
+        if is_admitted {
+            history.abandoned = 0;
+        } else {
+            history.abandoned = history.abandoned.saturating_sub(1);
+            let (at, first) = pending.map_or((arrival.at, kind), |it| (it.at, it.first));
+            let challenge = Challenge {
+                at,
+                first,
+                last: kind,
+            };
+            self.pending.insert((sender, arrival.order), challenge);
+        }
+        self.histories.insert(sender, history);
+        is_admitted
+    }
+
+    fn history(&self, destination: Destination, now: Instant) -> History {
+        let known = self.histories.get(&destination.sender);
+        known
+            .filter(|it| it.term == destination.term)
+            .unwrap_or(History {
+                term: destination.term,
+                has_ended: destination.may_have_ended,
+                aborted: destination.may_have_ended.then_some(now),
+                abandoned: 0,
+            })
+    }
+}

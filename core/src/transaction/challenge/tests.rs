@@ -1,0 +1,148 @@
+//! Challenges of live and abandoned connections.
+
+use alloc::vec::Vec;
+
+use proptest::prelude::*;
+
+use super::{Kind::*, *};
+
+const PRODUCER: ProducerIdAndEpoch = ProducerIdAndEpoch { id: 1, epoch: 0 };
+
+#[derive(Default)]
+struct Leader {
+    challenges: Challenges,
+    now: u64,
+    term: u64,
+    has_marker: bool,
+}
+
+impl Leader {
+    fn destination(&self, key: u64) -> Destination {
+        Destination {
+            sender: (PRODUCER, key),
+            term: self.term,
+            may_have_ended: self.has_marker,
+        }
+    }
+
+    /// A proxy may have opened the connection just now.
+    fn arrival(&mut self, order: u64) -> Arrival {
+        self.now += 1;
+        Arrival {
+            order,
+            connected: Instant(self.now),
+            at: Instant(self.now),
+        }
+    }
+
+    fn end(&mut self, aborts: bool) {
+        self.now += 1;
+        self.challenges
+            .on_end(self.destination(0), aborts, Instant(self.now));
+        self.has_marker = true;
+    }
+
+    fn admit(&mut self, connection: u64, kind: Kind) -> bool {
+        let arrival = self.arrival(connection);
+        self.challenges.admit(self.destination(0), kind, arrival)
+    }
+}
+
+#[test]
+fn request_is_challenged_only_if_it_may_be_from_an_ended_transaction() {
+    // Connection 1 was in use before the transactions ended. Connection 2 is new.
+    for (aborts, term, connection, kind, challenges) in [
+        (&[][..], 1, 2, CommitOffsets(1), 0),
+        (&[false], 0, 2, Produce(1), 0),
+        (&[false], 0, 1, CommitOffsets(1), 0),
+        (&[false], 0, 2, CommitOffsets(1), 1),
+        (&[false], 0, 2, End(true), 1),
+        (&[false], 1, 1, Produce(1), 1),
+        (&[true, false], 0, 1, Produce(1), 1),
+        (&[true, true], 0, 1, Produce(1), 1),
+        (&[true, true], 0, 1, CommitOffsets(1), 2),
+    ] {
+        let mut leader = Leader::default();
+        assert!(leader.admit(1, kind));
+        aborts.iter().for_each(|it| leader.end(*it));
+        leader.term = term;
+        let got = (0..5).filter(|_| !leader.admit(connection, kind)).count();
+        assert_eq!(got, challenges, "{aborts:?} {term} {connection} {kind:?}");
+    }
+}
+
+#[test]
+fn retry_of_a_batch_that_precedes_the_challenged_one_is_admitted() {
+    let mut leader = Leader::default();
+    leader.end(true);
+    assert_eq!(
+        [4, 3, 3].map(|it| leader.admit(1, Produce(it))),
+        [false, false, true]
+    );
+}
+
+#[test]
+fn new_connection_is_proof_only_for_a_producer_that_uses_none_twice() {
+    for (connections, is_admitted) in [([2, 3, 4], true), ([2, 2, 4], false)] {
+        let mut leader = Leader::default();
+        let arrival = leader.arrival(1);
+        leader.challenges.on_init(leader.destination(1), arrival);
+        for connection in connections {
+            leader
+                .challenges
+                .on_coordinator_request(PRODUCER, connection);
+        }
+        leader.end(true);
+        assert_eq!(leader.admit(5, CommitOffsets(1)), is_admitted);
+    }
+}
+
+proptest! {
+    #[test]
+    fn abandoned_batch_is_rejected_and_a_live_one_needs_one_retry(
+        steps in prop::collection::vec((0..7_u8, 1..=5_i32), 0..100),
+    ) {
+        let (mut leader, mut abandoned) = (Leader::default(), Vec::new());
+        let (mut connection, mut sequence) = (0, 0);
+        for (step, count) in steps {
+            let batches = sequence..sequence + count;
+            match step {
+                0 | 1 => {
+                    // A challenge from before the abort proves nothing.
+                    leader.admit(connection, Produce(sequence));
+                    abandoned.push((connection, batches));
+                    connection += 1;
+                    if step == 0 {
+                        leader.end(true);
+                    } else {
+                        // Another leader appends the marker.
+                        leader.term += 2;
+                        leader.has_marker = true;
+                    }
+                }
+                2 => leader.end(false),
+                3 => {
+                    // Other partitions evict this one.
+                    for key in 1..9 {
+                        let (other, now) = (leader.destination(key), Instant(leader.now));
+                        leader.challenges.on_end(other, false, now);
+                    }
+                }
+                4 => {
+                    let sent = batches.map(|it| (it, leader.admit(connection, Produce(it))));
+                    for (batch, is_admitted) in sent.collect::<Vec<_>>() {
+                        prop_assert!(is_admitted || leader.admit(connection, Produce(batch)));
+                    }
+                    sequence += count;
+                }
+                _ => {
+                    if let Some((old, batches)) = abandoned.iter_mut().nth_back(count as usize - 1)
+                        && let Some(batch) = batches.next()
+                    {
+                        prop_assert!(!leader.admit(*old, Produce(batch)));
+                    }
+                }
+            }
+        }
+    }
+}
