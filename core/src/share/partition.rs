@@ -135,6 +135,8 @@ pub struct SharePartition {
     first_version: u64,
     /// No lock expires earlier.
     pub(super) next_expiry: Option<Instant>,
+    /// See [`Self::take_exhausted`].
+    exhausted: Option<(Range<i64>, i64)>,
 }
 
 impl SharePartition {
@@ -182,6 +184,7 @@ impl SharePartition {
             durable_version: 0,
             first_version: is_new.into(),
             next_expiry: None,
+            exhausted: None,
         };
         partition.advance();
         partition
@@ -331,8 +334,20 @@ impl SharePartition {
                 self.unwritten.set(range.clone(), ());
                 self.version += 1;
             }
+            if next.state == RecordState::Archived && next.count >= self.config.delivery_limit {
+                let (all, count) = self.exhausted.get_or_insert((range.clone(), 0));
+                *all = all.start.min(range.start)..all.end.max(range.end);
+                *count += range.end - range.start;
+            }
             self.records.set(range, next);
         }
+    }
+
+    /// The records that were archived at the delivery limit since the last call: a range that
+    /// contains them, and their number.
+    #[doc(hidden)]
+    pub fn take_exhausted(&mut self) -> Option<(Range<i64>, i64)> {
+        self.exhausted.take()
     }
 
     /// Moves the start offset past the final records.

@@ -141,6 +141,8 @@ fn record_that_crashes_its_consumers_is_archived_alone() {
     }
     accepted.sort_unstable();
     assert_eq!(accepted, [0, 1, 2, 3, 4, 6, 7]);
+    assert_eq!(partition.take_exhausted(), Some((5..6, 1)));
+    assert_eq!(partition.take_exhausted(), None);
 }
 
 #[test]

@@ -38,6 +38,7 @@ mod raw;
 mod recorder;
 mod security_settings;
 mod services;
+mod share_leader;
 mod stored_trust;
 mod upgrade;
 mod upgrade_cb0bf6a7;

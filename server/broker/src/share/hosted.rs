@@ -117,7 +117,11 @@ impl<I: Io> Hosted<I> {
                 }
                 Action::List(spec) => {
                     let isolation = Isolation::ReadUncommitted;
-                    let listed = self.handle.list_offset(spec, isolation, Some(epoch)).await;
+                    let is_leased = shares.persister.is_leased();
+                    let listed = self
+                        .handle
+                        .list_confirmed_offset(spec, isolation, Some(epoch), None, is_leased)
+                        .await;
                     self.step(io, Input::Listed(listed.ok().map(|it| it.offset)))
                 }
                 Action::BackOff => {
@@ -126,6 +130,7 @@ impl<I: Io> Hosted<I> {
                 }
                 Action::Serve(change, deadline) => {
                     if let Some(change) = change {
+                        self.log_exhausted();
                         write = Some(self.write(&shares, change).boxed());
                     }
                     self.wait(io, &mut write, deadline).await
@@ -154,6 +159,19 @@ impl<I: Io> Hosted<I> {
             self.unregister(&mut state);
         }
         action
+    }
+
+    fn log_exhausted(&self) {
+        if let Ok(Some(Some((offsets, count)))) = self.update(SharePartition::take_exhausted) {
+            tracing::warn!(
+                group = ?self.key.group.as_str(),
+                partition = %self.handle.name(),
+                first = offsets.start,
+                last = offsets.end - 1,
+                count,
+                "archived records at the delivery limit"
+            );
+        }
     }
 
     fn unregister(&self, state: &mut State<I>) {

@@ -434,11 +434,8 @@ async fn end_offset<I: Io>(broker: &Arc<Broker<I>>, topic: &Str, partition: i32)
             .await;
     }
     let handle = partition_lookup::find(broker, topic, partition).ok()?;
-    Some(
-        handle
-            .list_offset(OffsetSpec::Latest, Isolation::ReadUncommitted, None)
-            .await
-            .ok()?
-            .offset,
-    )
+    let (spec, isolation) = (OffsetSpec::Latest, Isolation::ReadUncommitted);
+    let is_leased = broker.shares.persister.is_leased();
+    let listed = handle.list_confirmed_offset(spec, isolation, None, None, is_leased);
+    Some(listed.await.ok()?.offset)
 }

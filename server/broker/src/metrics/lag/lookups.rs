@@ -32,7 +32,7 @@ struct Lookups(Vec<Lookup>);
 
 pub(super) struct Leaders<I: Io> {
     io: I,
-    node_id: i32,
+    metadata: Metadata<I>,
     storage: Storage<I>,
     channel: Arc<Channel<I, Lookups>>,
 }
@@ -41,7 +41,7 @@ impl<I: Io> Leaders<I> {
     pub(super) fn new(io: &I, storage: &Storage<I>, metadata: &Metadata<I>) -> Self {
         Self {
             io: io.clone(),
-            node_id: metadata.cache.node_id(),
+            metadata: metadata.clone(),
             storage: storage.clone(),
             channel: Channel::new(io, metadata),
         }
@@ -54,7 +54,8 @@ impl<I: Io> Leaders<I> {
 
     /// Performs each leader's lookups, which are grouped by topic, within [`METRICS_WAIT_MAX`].
     pub(super) async fn look_up(&self, mut by_leader: BTreeMap<i32, Vec<Lookup>>) -> Found {
-        let local = by_leader.remove(&self.node_id).unwrap_or_default();
+        let node_id = self.metadata.cache.node_id();
+        let local = by_leader.remove(&node_id).unwrap_or_default();
         let local = local.into_iter().map(|lookup| self.look_up_locally(lookup));
         let mut remote = Vec::new();
         for (leader, lookups) in &by_leader {
@@ -74,9 +75,10 @@ impl<I: Io> Leaders<I> {
             _ => OffsetSpec::Timestamp(time),
         };
         let log = self.storage.get(&name)?;
+        let is_leased = self.metadata.status.is_leased(self.io.now().monotonic);
         // On the scrape's own thread, a read would block and ignore the timeout.
         let listed = self.io.spawn("lag-lookup", async move {
-            log.list_offset(spec, Isolation::ReadUncommitted, None)
+            log.list_confirmed_offset(spec, Isolation::ReadUncommitted, None, None, is_leased)
                 .await
         });
         let listed = self

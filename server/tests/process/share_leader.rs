@@ -1,0 +1,133 @@
+//! Share groups on a partition leader that may have been deposed.
+
+use std::time::{Duration, Instant};
+
+use ottla_wire::{
+    Uuid,
+    messages::{
+        CreateTopicsRequest, DescribeShareGroupOffsetsRequest, InitializeShareGroupStateRequest,
+        ShareFetchRequest,
+        create_topics_request::{CreatableReplicaAssignment, CreatableTopic},
+        describe_share_group_offsets_request::{
+            DescribeShareGroupOffsetsRequestGroup, DescribeShareGroupOffsetsRequestTopic,
+        },
+        initialize_share_group_state_request::{InitializeStateData, PartitionData},
+        share_fetch_request::{FetchPartition, FetchTopic},
+    },
+};
+
+use crate::{
+    broker::Process,
+    cluster::{NODES, Ports, start},
+    raw::Raw,
+};
+
+/// Repeats a request until its response has the awaited state.
+#[track_caller]
+fn wait_for<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + Duration::from_secs(90);
+    loop {
+        if let Some(result) = attempt() {
+            return result;
+        }
+        assert!(Instant::now() < deadline, "the condition never held");
+    }
+}
+
+/// Creates a topic with one partition, once its brokers have registered.
+fn create(client: &mut Raw, name: &str, replicas: &[i32]) -> Uuid {
+    let request = CreateTopicsRequest {
+        topics: vec![CreatableTopic {
+            name: name.into(),
+            num_partitions: -1,
+            replication_factor: -1,
+            assignments: vec![CreatableReplicaAssignment {
+                broker_ids: replicas.to_vec(),
+                ..Default::default()
+            }],
+            ..Default::default()
+        }],
+        timeout_ms: 30_000,
+        ..Default::default()
+    };
+    wait_for(|| {
+        client
+            .call(7, &request)
+            .topics
+            .pop()
+            .filter(|it| it.error_code == 0)
+    })
+    .topic_id
+}
+
+/// Initializes a share partition without a start offset, and fetches from it.
+fn join(client: &mut Raw, group: &str, topic_id: Uuid) {
+    let initialize = InitializeShareGroupStateRequest {
+        group_id: group.into(),
+        topics: vec![InitializeStateData {
+            topic_id,
+            partitions: vec![PartitionData {
+                start_offset: -1,
+                ..Default::default()
+            }],
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    wait_for(|| {
+        (client.call(0, &initialize).results[0].partitions[0].error_code == 0).then_some(())
+    });
+    let fetch = ShareFetchRequest {
+        group_id: Some(group.into()),
+        member_id: Some("member".into()),
+        max_wait_ms: 2_000,
+        min_bytes: 1,
+        max_records: 1,
+        batch_size: 1,
+        topics: vec![FetchTopic {
+            topic_id,
+            partitions: vec![FetchPartition::default()],
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    wait_for(|| (client.call(1, &fetch).responses[0].partitions[0].error_code == 0).then_some(()));
+}
+
+/// A group's start offset and lag.
+fn describe(client: &mut Raw, group: &str) -> Option<(i64, i64)> {
+    let request = DescribeShareGroupOffsetsRequest {
+        groups: vec![DescribeShareGroupOffsetsRequestGroup {
+            group_id: group.into(),
+            topics: Some(vec![DescribeShareGroupOffsetsRequestTopic {
+                topic_name: "jobs".into(),
+                partitions: vec![0],
+                ..Default::default()
+            }]),
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let response = client.call(1, &request);
+    let partition = &response.groups[0].topics.first()?.partitions[0];
+    (partition.error_code == 0).then_some((partition.start_offset, partition.lag))
+}
+
+#[test]
+fn isolated_leader_chooses_no_share_start_offset_and_reports_no_lag() {
+    let dir = tempfile::tempdir().unwrap();
+    let all: Vec<Ports> = (0..NODES).map(|_| Ports::free()).collect();
+    let nodes = Vec::from_iter((0..NODES).map(|index| start(dir.path(), &all, index)));
+    let client = &mut Raw::connect(all[0].clients);
+    // A coordinator with one replica has no successor, so it keeps working in isolation.
+    create(client, "__consumer_offsets", &[1]);
+    create(client, "__share_group_state", &[1]);
+    let topic_id = create(client, "jobs", &[1, 2, 3]);
+    join(client, "early", topic_id);
+    wait_for(|| describe(client, "early").filter(|it| *it == (0, 0)));
+    nodes[1..].iter().for_each(Process::freeze);
+    // The lag becomes unknown when the lease expires.
+    wait_for(|| describe(client, "early").filter(|it| *it == (0, -1)));
+    join(client, "late", topic_id);
+    assert_eq!(describe(client, "late"), Some((-1, -1)));
+}
