@@ -190,7 +190,7 @@ impl Broker {
                 let request = FetchRequest::decode(&mut body, version).unwrap();
                 let response = self.fetch(&request);
                 let mut data = response.responses.iter().flat_map(|it| &it.partitions);
-                let waits = data.all(|data| data.records.is_none());
+                let waits = request.max_wait_ms > 0 && data.all(|data| data.records.is_none());
                 (encode(to, &response), waits)
             }
             ApiKey::FindCoordinator => {

@@ -25,10 +25,6 @@ use crate::{
     TopicPartition, client::ConnectionKind,
 };
 
-/// After a corrupt batch, every offset is probed so that no valid record is skipped. The step grows
-/// by one for each this many corrupt offsets.
-const LINEAR_SEARCH_OFFSETS: i64 = 4096;
-
 /// The attempts per probe if the broker returns neither a batch nor a reason. It may be low on
 /// memory or throttling.
 const TRIES: u32 = 5;
@@ -119,16 +115,13 @@ impl<'a, I: Io> StallProbe<'a, I> {
         corrupt: i64,
         end: i64,
     ) -> Result<Option<i64>, LoadError> {
-        let (mut bad, mut good) = (corrupt, end);
-        while good - bad > 1 {
-            let step = 1 + (bad - corrupt) / LINEAR_SEARCH_OFFSETS;
-            let at = bad + step.min((good - bad) / 2);
-            match self.at_with_retries(at).await? {
-                ProbeResult::Corrupt(_) => bad = at,
-                _ => good = at,
+        // Any one offset may be a valid batch between corrupt ones, so none is left out.
+        for offset in corrupt + 1..end {
+            if self.at_with_retries(offset).await? == ProbeResult::Batch {
+                return Ok(Some(offset));
             }
         }
-        Ok((good < end).then_some(good))
+        Ok(None)
     }
 
     /// Like [`Self::at`], but retries inconclusive probes.

@@ -194,6 +194,22 @@ fn valid_batches_between_corrupt_ones_are_loaded_despite_throttling() {
     .unwrap();
 }
 
+#[test]
+fn one_valid_record_in_a_long_corrupt_range_is_loaded() {
+    let damaged = |end| (end, Err(ErrorCode::CorruptMessage));
+    real::run(|io| async move {
+        let (lone, last) = (batch(4097, 4098), batch(4110, 4111));
+        let log = vec![damaged(4097), lone, damaged(4110), last];
+        let broker = Broker::start(&io, 1, log).await;
+        let store = MemoryStore::default();
+        let mut skipping = options(&broker);
+        skipping.ranges.skip_gaps = true;
+        load(&io, &store, skipping).await.unwrap();
+        assert_eq!(loaded(&store), [4097, 4110]);
+    })
+    .unwrap();
+}
+
 /// A transactional batch, or a transaction marker.
 fn in_transaction(producer: i64, from: i64, end: i64, marker: Option<ControlRecord>) -> Piece {
     let batch = BatchBuilder::new().base_offset(from);
