@@ -236,6 +236,10 @@ impl Scenario {
     /// [`Self::generate`].
     #[must_use]
     pub fn generate_cluster(seed: u64) -> Self {
+        Self::maybe_diverged_tiers(seed).unwrap_or_else(|| Self::random_cluster(seed))
+    }
+
+    fn random_cluster(seed: u64) -> Self {
         let mut random = SimRandom::new(seed, "cluster");
         let mut scenario = Self::with_chaos(seed);
         scenario.cluster = Cluster {
@@ -243,26 +247,7 @@ impl Scenario {
             syncs_alone: scenario.cluster.syncs_alone,
             ..random_topology(&mut random)
         };
-        // Runs are shorter than Kafka's default of 30 s, so lagging replicas would never leave the
-        // ISR.
-        let mut lag = SimRandom::new(seed, "lag");
-        if lag.chance(1, 2) {
-            let longest = lag.pick(&["1000", "2000", "5000"]).to_owned();
-            let key = "replica.lag.time.max.ms".to_owned();
-            scenario.cluster.config.insert(key, longest);
-        }
-        // With Kafka's default of five minutes, preferred leaders would never be restored.
-        if SimRandom::new(seed, "imbalance").chance(1, 2) {
-            let key = "leader.imbalance.check.interval.seconds".to_owned();
-            scenario.cluster.config.insert(key, "2".to_owned());
-        }
-        let mut sessions = SimRandom::new(seed, "sessions");
-        if sessions.chance(1, 4) {
-            scenario
-                .cluster
-                .config
-                .extend(short_sessions(&mut sessions));
-        }
+        scenario.maybe_shorten_timeouts(seed);
         // These consumers fetch all partitions from one broker.
         scenario.workload.session_readers = 0;
         // A broker that loses its disk replicates the data from the others.
@@ -308,6 +293,26 @@ impl Scenario {
         scenario.maybe_compact(seed);
         scenario.maybe_add_mistakes(seed);
         scenario
+    }
+
+    fn maybe_shorten_timeouts(&mut self, seed: u64) {
+        // Runs are shorter than Kafka's default of 30 s, so lagging replicas would never leave the
+        // ISR.
+        let mut lag = SimRandom::new(seed, "lag");
+        if lag.chance(1, 2) {
+            let longest = lag.pick(&["1000", "2000", "5000"]).to_owned();
+            let key = "replica.lag.time.max.ms".to_owned();
+            self.cluster.config.insert(key, longest);
+        }
+        // With Kafka's default of five minutes, preferred leaders would never be restored.
+        if SimRandom::new(seed, "imbalance").chance(1, 2) {
+            let key = "leader.imbalance.check.interval.seconds".to_owned();
+            self.cluster.config.insert(key, "2".to_owned());
+        }
+        let mut sessions = SimRandom::new(seed, "sessions");
+        if sessions.chance(1, 4) {
+            self.cluster.config.extend(short_sessions(&mut sessions));
+        }
     }
 
     fn maybe_secure(&mut self, seed: u64) {

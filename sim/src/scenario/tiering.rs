@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{
-    Fault, FaultKind, Parameters, Scenario, Span, Topic, compaction::choose, focus, parameters,
-    target,
+    Fault, FaultKind, Parameters, Scenario, Span, Topic, compaction::choose, focus,
+    generate::short_sessions, motif::millis, parameters, target,
 };
 use crate::random::SimRandom;
 
@@ -13,6 +13,43 @@ const TOPIC_ENABLE: &str = "remote.storage.enable";
 
 /// One run in this many has tiered storage.
 const TIERED_ONE_IN: u64 = 4;
+
+/// One cluster in this many starts from [`TWO_UNCLEAN_REPLICAS`].
+const DIVERGED_ONE_IN: u64 = 20;
+
+/// A tiered topic whose two replicas can each lead alone.
+const TWO_UNCLEAN_REPLICAS: &str = r#"
+    expect = { idle_checks = false }
+
+    [cluster]
+    brokers = 2
+    voters = 0
+    controllers = 1
+
+    [cluster.config]
+    "remote.log.storage.system.enable" = "true"
+    "remote.log.manager.task.interval.ms" = "200"
+    "log.retention.check.interval.ms" = "200"
+    "replica.lag.time.max.ms" = "1000"
+
+    [[topics]]
+    name = "events"
+    partitions = 2
+
+    [topics.config]
+    "remote.storage.enable" = "true"
+    "internal.segment.bytes" = "4096"
+    "min.insync.replicas" = "1"
+    "unclean.leader.election.enable" = "true"
+
+    [workload]
+    payload_bytes_max = 100
+    pause_max = "150ms"
+    producers = 2
+    consumers = 1
+    members = 1
+    duration = "16s"
+"#;
 
 impl Topic {
     pub(crate) fn is_tiered(&self) -> bool {
@@ -39,6 +76,35 @@ impl Scenario {
         config
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
             .collect()
+    }
+
+    /// Two brokers that run in turns. Each returns with records that it never uploaded, at offsets
+    /// that the other has uploaded since. Random faults almost never cause two such elections.
+    pub(super) fn maybe_diverged_tiers(seed: u64) -> Option<Self> {
+        let random = &mut SimRandom::new(seed, "diverged tiers");
+        if !random.chance(1, DIVERGED_ONE_IN) {
+            return None;
+        }
+        let mut scenario = Self::from_toml(TWO_UNCLEAN_REPLICAS).expect("the scenario is valid");
+        scenario.cluster.config.extend(short_sessions(random));
+        let retention = choose(&[("local.retention.bytes", &["1", "8192", ""])], random);
+        scenario.topics[0].config.extend(retention);
+        let mut at = random.within(1_000..=3_000);
+        for node in ["broker1", "broker2", "broker1"] {
+            let turn = random.within(3_000..=5_000);
+            scenario.faults.push(Fault {
+                at: millis(at),
+                fault: random.pick(&[FaultKind::Kill, FaultKind::Stop, FaultKind::PowerLoss]),
+                node: node.to_owned(),
+                // The outages overlap, so that neither broker fetches from the other.
+                lasts: millis(turn + 1_000),
+                with: Parameters::default(),
+                when: None,
+            });
+            at += turn;
+        }
+        scenario.workload.duration = millis(at + 2_000);
+        Some(scenario)
     }
 
     pub(super) fn maybe_tier(&mut self, seed: u64) {
