@@ -109,7 +109,11 @@ fn build_together(
                     let text = format!("the build failed outside the mutated files:\n{text}");
                     return Err(Failure::Found(text));
                 }
-                blamed => excluded.extend(blamed),
+                blamed => {
+                    let errors = text.lines().filter(|line| line.starts_with("error"));
+                    errors.for_each(|line| println!("    {line}"));
+                    excluded.extend(blamed);
+                }
             },
         }
     }
