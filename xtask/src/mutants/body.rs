@@ -84,8 +84,15 @@ fn bodies(source: &str) -> Vec<Body> {
 
 fn can_return(source: &str, from: usize, to: usize) -> bool {
     let before = source[..from].trim_end();
-    let result = source[from..to].split_once("->");
-    !before.ends_with("const") && result.is_none_or(|(_, result)| !result.contains("impl "))
+    let signature = &source[from..to];
+    // The arrow of a closure parameter is inside the parentheses.
+    let is_outside = |at: &usize| {
+        let count = |bracket| signature[..*at].matches(bracket).count();
+        count('(') == count(')')
+    };
+    let mut arrows = signature.match_indices("->").map(|(at, _)| at);
+    let result = arrows.find(is_outside).map(|at| &signature[at..]);
+    !before.ends_with("const") && result.is_none_or(|result| !result.contains("impl "))
 }
 
 /// The end of a word that begins at `at`.
@@ -179,5 +186,6 @@ impl<T> A<T> where T: Fn(u8) -> u8 {
             assert_eq!(found(source), None, "{source}");
         }
         assert!(found("fn a(b: impl Fn()) { HERE }").is_some());
+        assert!(found("fn a(b: impl Fn() -> u8, c: impl Fn()) -> u8 { HERE }").is_some());
     }
 }
