@@ -11,7 +11,9 @@ import time
 from confluent_kafka import (
     OFFSET_STORED,
     Consumer,
+    KafkaError,
     KafkaException,
+    Message,
     Producer,
     TopicPartition,
 )
@@ -62,6 +64,27 @@ def copy(messages, commit):
     return False
 
 
+def rewind() -> None:
+    """Continues from the committed offsets."""
+    consumer.assign([TopicPartition(INPUT, it.partition, OFFSET_STORED) for it in consumer.assignment()])
+
+
+def next_batch() -> list[Message]:
+    """Waits for records, and prints the consumer's errors.
+
+    librdkafka 2.16 does not retry an OffsetFetch that fails with NOT_COORDINATOR. It reports the error, and fetches nothing
+    until the partitions are assigned again. See https://github.com/confluentinc/librdkafka/issues/5586."""
+    while True:
+        messages = consumer.consume(100, 0.1)
+        errors = [error for message in messages if (error := message.error()) is not None]
+        for error in errors:
+            print(error, file=sys.stderr)
+        if any(error.code() == KafkaError.NOT_COORDINATOR for error in errors):
+            rewind()
+        elif batch := [message for message in messages if message.error() is None]:
+            return batch
+
+
 producer = Producer({"bootstrap.servers": ADDRESS, "transactional.id": ID, "transaction.timeout.ms": TRANSACTION_TIMEOUT_SECONDS * 1000})
 retry(producer.init_transactions)
 consumer = Consumer({
@@ -69,8 +92,5 @@ consumer = Consumer({
     "isolation.level": "read_committed", "session.timeout.ms": 10_000, "fetch.wait.max.ms": 50})
 consumer.subscribe([INPUT])
 for number in itertools.count(1):
-    batch = []
-    while not batch:
-        batch = [message for message in consumer.consume(100, 0.1) if message.error() is None]
-    if not copy(batch, commit=number % 5 != 0):
-        consumer.assign([TopicPartition(INPUT, it.partition, OFFSET_STORED) for it in consumer.assignment()])
+    if not copy(next_batch(), commit=number % 5 != 0):
+        rewind()
