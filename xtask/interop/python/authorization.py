@@ -49,7 +49,7 @@ BROKER_CONFIG = {"ResourceType": 4, "ResourceName": "1", "ConfigurationKeys": ["
 FOREIGN = {"ClusterId": "AAAAAAAAAAAAAAAAAAAAAQ", "Name": "__cluster_metadata", "TopicName": "__cluster_metadata"}
 ENDPOINT = {"Listeners": [{"Name": "CONTROLLER", "Host": "localhost", "Port": 1}], "VoterDirectoryId": b"d" * 16}
 # The transactional id has no producer.
-TRANSACTION = {"TransactionalId": "tx", "V3AndBelowTransactionalId": "tx", "ProducerId": 77, "V3AndBelowProducerId": 77}
+TRANSACTION = {"TransactionalId": "tx", "V3AndBelowTransactionalId": "tx"}
 # The member does not exist.
 HEARTBEAT = {"GroupId": "absent", "MemberEpoch": 5, "SubscribedTopicNames": ["orders"], "TopicPartitions": None}
 NO_TASKS = dict.fromkeys(("ActiveTasks", "StandbyTasks", "WarmupTasks", "TaskOffsets", "TaskEndOffsets"))
@@ -215,6 +215,9 @@ class Peer:
         if key not in self.connections:
             self.connections[key] = self.connect(user, listener)
         by_id = {} if api == "Metadata" else {"TopicId": self.topic_id}
+        if TRANSACTION.items() <= values.items():
+            # Each user is a separate producer, because Ottla closes a connection that its producer has left for a newer one.
+            values = values | dict.fromkeys(("ProducerId", "V3AndBelowProducerId"), 77 + USERS.index(user))
         try:
             response = self.connections[key].call(api, version, VALUES | by_id | values)
         except ConnectionError:
