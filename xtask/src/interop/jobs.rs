@@ -108,7 +108,8 @@ impl InteropPaths {
         let binary = root().join("target/release/ottla");
         match (first, against) {
             _ if WITH_OWN_NODES.contains(&first) => {
-                let dir = self.installed.join(first);
+                // A Go program in the same directory may have the suite's name.
+                let dir = self.installed.join(format!("{first}-data"));
                 return self.run_suites(suites, &binary.to_string_lossy(), Some(&dir), tally);
             }
             (KILLS, _) => {
