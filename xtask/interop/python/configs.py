@@ -38,7 +38,8 @@ from config_wire import (
     Entry,
     Resource,
 )
-from suite import kafka, play
+from secured import CLUSTER_ID
+from suite import kafka, play, run
 
 NODE, CLUSTER = (BROKER, "1"), (BROKER, "")
 TOPIC_ALREADY_EXISTS = 36
@@ -433,6 +434,7 @@ def main(binary: str, folder: pathlib.Path) -> bool:
         text = (folder / "kafka/server.properties").read_text().replace(str(folder / "kafka"), str(folder / "ottla"))
         properties = folder / "ottla.properties"
         properties.write_text(text.replace(f":{port}", f":{port + 2}").replace(f":{port + 1}", f":{port + 3}"))
+        run([binary, "storage", "format", "--standalone", "-t", CLUSTER_ID, "-c", properties])
         with (folder / "ottla.log").open("wb") as log, subprocess.Popen([binary, "server", properties], stdout=log, stderr=log) as ottla:
             try:
                 BROKERS.extend([connect(port), connect(port + 2)])
