@@ -30,7 +30,7 @@ use std::{
 
 use crate::{
     paths::InteropPaths,
-    process::{Failure, apt_get, cargo, root, run},
+    process::{Failure, apt_get, cargo, remove_package_variables, root, run},
     rotation, sim,
     test::test_workspace,
 };
@@ -637,6 +637,8 @@ impl InteropPaths {
             // Run all examples only against a local broker. With `--against`, the programs that
             // they need are not built.
             command.arg("all");
+            // The examples run cargo, which must find those builds up to date.
+            remove_package_variables(&mut command);
         }
         if [HADOOP, LAKE].contains(&suite) {
             let loader = root().join("target/debug/ottla-load");

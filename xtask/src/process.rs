@@ -54,8 +54,13 @@ pub(crate) fn root() -> PathBuf {
 pub(crate) fn cargo() -> Command {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root());
-    // `cargo run` describes xtask's own package in these. Build scripts watch some of them, so a
-    // build through xtask would invalidate one from the shell.
+    remove_package_variables(&mut command);
+    command
+}
+
+/// Removes the variables in which `cargo run` describes xtask's own package. Build scripts watch
+/// some of them, so a build through xtask would invalidate one from the shell.
+pub(crate) fn remove_package_variables(command: &mut Command) {
     for (name, _) in env::vars_os() {
         let prefixes = ["CARGO_MANIFEST_", "CARGO_PKG_", "OUT_DIR"];
         if prefixes
@@ -65,7 +70,6 @@ pub(crate) fn cargo() -> Command {
             command.env_remove(name);
         }
     }
-    command
 }
 
 /// Runs a program to completion with inherited output. Fails on a non-zero status.

@@ -123,6 +123,7 @@ pub(crate) fn cargo(command: &str) -> Command {
 /// Like [`cargo`], for the tree at `root` and the target directory `target`.
 fn cargo_of(command: &str, root: &Path, target: &Path) -> Command {
     let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    programs::remove_package_variables(&mut cargo);
     cargo
         .arg(command)
         .args([
