@@ -13,8 +13,7 @@
 //! | an abort | any | one from after the abort |
 //! | transactions that this leader did not see end | any | one from after its first request |
 //!
-//! A producer that opens a connection for every request could never answer a challenge. Its proof
-//! is the time when the connection was accepted.
+//! Only a client that [retries safely](retries_safely) is challenged.
 
 #[cfg(test)]
 mod tests;
@@ -27,13 +26,18 @@ use crate::{partition::ProducerIdAndEpoch, time::Instant};
 /// The entries in each of a table's two generations. A forgotten entry costs a challenge.
 const ENTRIES_MAX: usize = if cfg!(test) { 4 } else { 50_000 };
 
-/// After this many requests to its coordinator, each on a new connection, a producer is taken to
-/// use no connection twice. They span a whole transaction and the start of the next.
-const SINGLE_USE_REQUESTS: u8 = 3;
-
-/// The most challenges of one offset commit. Each attempt to write a marker counts as an abort, and
-/// clients limit their retries.
-const CHALLENGES_MAX: u8 = 3;
+/// Whether the client with this software name and version survives a challenge.
+///
+/// Others would fail after an ordinary abort: Sarama 1.45 confuses its sequence numbers, KafkaJS
+/// partitions the records again, and kafka-python 2 hangs on any error of TxnOffsetCommit.
+#[must_use]
+pub fn retries_safely(name: &str, version: &str) -> bool {
+    match name {
+        "apache-kafka-java" | "kgo" | "librdkafka" | "ottla-client" => true,
+        "kafka-python" => version.split('.').next().and_then(|it| it.parse().ok()) >= Some(3_u32),
+        _ => name.starts_with("confluent-kafka-"),
+    }
+}
 
 /// A request that could affect the wrong transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,9 +67,6 @@ struct History {
     has_ended: bool,
     /// No abort was requested later.
     aborted: Option<Instant>,
-    /// The aborts since the last admitted request, less the challenges. Each may have left an equal
-    /// offset commit on one connection, because KafkaJS keeps a connection after a timeout.
-    abandoned: u8,
 }
 
 /// A pipelining producer retries its first rejected batch, or else repeats an earlier batch.
@@ -109,8 +110,6 @@ pub struct Challenges {
     histories: Recent<Sender, History>,
     pending: Recent<(Sender, u64), Challenge>,
     proofs: Recent<(ProducerIdAndEpoch, u64), Instant>,
-    /// The last connection and the request count of producers that have used no connection twice.
-    single_use: Recent<ProducerIdAndEpoch, (u64, u8)>,
 }
 
 impl Challenges {
@@ -121,7 +120,6 @@ impl Challenges {
             coordinator.may_have_ended = false;
             let history = self.history(coordinator, arrival.at);
             self.histories.insert(coordinator.sender, history);
-            self.single_use.insert(producer, (arrival.order, 0));
         }
         self.proofs.insert((producer, arrival.order), arrival.at);
     }
@@ -134,23 +132,12 @@ impl Challenges {
         }
     }
 
-    /// The producer sends a request to its coordinator.
-    pub fn on_coordinator_request(&mut self, producer: ProducerIdAndEpoch, connection: u64) {
-        if let Some((last, count)) = self.single_use.remove(&producer)
-            && last < connection
-        {
-            self.single_use
-                .insert(producer, (connection, count.saturating_add(1)));
-        }
-    }
-
     /// A transaction is about to end. With `abandons`, its requests may still be in the network.
     pub fn on_end(&mut self, destination: Destination, abandons: bool, now: Instant) {
         let mut history = self.history(destination, now);
         history.has_ended = true;
         if abandons {
             history.aborted = Some(now);
-            history.abandoned = (history.abandoned + 1).min(CHALLENGES_MAX);
         }
         self.histories.insert(destination.sender, history);
     }
@@ -158,28 +145,20 @@ impl Challenges {
     /// Whether to handle a request. Otherwise the broker must return a retriable error.
     pub fn admit(&mut self, destination: Destination, kind: Kind, arrival: Arrival) -> bool {
         let (sender, producer) = (destination.sender, destination.sender.0);
-        let mut history = self.history(destination, arrival.at);
+        let history = self.history(destination, arrival.at);
         let needs_any = history.has_ended && !matches!(kind, Kind::Produce(_));
         let required = history.aborted.or(needs_any.then_some(Instant(0)));
-        let single_use = self.single_use.get(&producer);
-        let is_single_use = single_use.is_some_and(|(_, count)| count >= SINGLE_USE_REQUESTS);
-        let mut proof = (self.proofs.get(&(producer, arrival.order)))
-            .max(is_single_use.then_some(arrival.connected))
-            .max((!history.has_ended).then_some(Instant(0)));
         let pending = self.pending.remove(&(sender, arrival.order));
         let pending = pending.filter(|it| Some(it.at) >= required);
-        if history.abandoned == 0 || !matches!(kind, Kind::CommitOffsets(_)) {
-            let answered = pending.filter(|it| kind == it.first || kind == it.last);
-            proof = proof.max(answered.map(|it| it.at));
-        }
+        let answered = pending.filter(|it| kind == it.first || kind == it.last);
+        let proof = (self.proofs.get(&(producer, arrival.order)))
+            .max((!history.has_ended).then_some(Instant(0)))
+            .max(answered.map(|it| it.at));
         if let Some(proof) = proof {
             self.proofs.insert((producer, arrival.order), proof);
         }
         let is_admitted = proof >= required;
-        if is_admitted {
-            history.abandoned = 0;
-        } else {
-            history.abandoned = history.abandoned.saturating_sub(1);
+        if !is_admitted {
             let (at, first) = pending.map_or((arrival.at, kind), |it| (it.at, it.first));
             let challenge = Challenge {
                 at,
@@ -200,7 +179,6 @@ impl Challenges {
                 term: destination.term,
                 has_ended: destination.may_have_ended,
                 aborted: destination.may_have_ended.then_some(now),
-                abandoned: 0,
             })
     }
 }

@@ -32,8 +32,17 @@ struct Link<'a>(&'a TestBroker, RealStream);
 
 impl<'a> Link<'a> {
     async fn open(env: &'a TestBroker) -> Self {
+        Self::open_as(env, "librdkafka").await
+    }
+
+    async fn open_as(env: &'a TestBroker, software: &'static str) -> Self {
         let mut link = Self(env, env.connect().await);
-        link.call(0, &ApiVersionsRequest::default()).await;
+        let request = ApiVersionsRequest {
+            client_software_name: software.into(),
+            client_software_version: "1".into(),
+            ..Default::default()
+        };
+        link.call(3, &request).await;
         link
     }
 
@@ -258,8 +267,8 @@ fn abandoned_requests_do_not_join_the_next_transaction_and_retried_ones_do() {
                 result
             );
         }
-        for code in [ErrorCode::UnknownTopicOrPartition as i16, 0] {
-            assert_eq!(group.commit_offsets(1, id).await, code);
+        for code in [LOADING, 0] {
+            assert_eq!(group.commit_offsets(3, id).await, code);
         }
         env
     });
@@ -285,16 +294,17 @@ fn old_requests_on_a_newer_connection_are_challenged_and_the_producers_own_are_n
 }
 
 #[test]
-fn abandoned_batch_of_kafkajs_fails_the_next_transaction() {
+fn other_clients_are_not_challenged_and_their_abandoned_batch_fails_the_next_transaction() {
     with_broker(&SMALL, |env| async move {
-        let (mut leader, mut link) = (Link::open(&env).await, Link::open(&env).await);
+        let (mut leader, mut link) = (Link::open_as(&env, "sarama").await, Link::open(&env).await);
         let id = link.set_up().await;
         link.begin_second(id, false).await;
+        assert_eq!(leader.commit_offsets(1, id).await, 0);
         for (value, code) in [
             ("old", ErrorCode::None),
             ("new", ErrorCode::OutOfOrderSequenceNumber),
         ] {
-            let request = produce(batch(id, 0).leader_epoch(0), &[(1, value)]);
+            let request = produce(batch(id, 0), &[(1, value)]);
             assert_eq!(leader.write(&request).await.0, code);
         }
         env

@@ -24,7 +24,7 @@ use crate::{
 
 /// Repeats a request until its response has the awaited state.
 #[track_caller]
-fn wait_for<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
+pub(crate) fn wait_for<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + Duration::from_secs(90);
     loop {
         if let Some(result) = attempt() {
@@ -35,7 +35,7 @@ fn wait_for<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
 }
 
 /// Creates a topic with one partition, once its brokers have registered.
-fn create(client: &mut Raw, name: &str, replicas: &[i32]) -> Uuid {
+pub(crate) fn create(client: &mut Raw, name: &str, replicas: &[i32]) -> Uuid {
     let request = CreateTopicsRequest {
         topics: vec![CreatableTopic {
             name: name.into(),

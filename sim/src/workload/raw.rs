@@ -352,6 +352,19 @@ impl RawClient {
         check(result.error_code)
     }
 
+    /// Tells the broker the client's software, unless the connection is already open.
+    pub(super) async fn connect_as(&mut self, software: &'static str) -> Result<(), RawError> {
+        if self.brokers[self.current].stream.is_some() {
+            return Ok(());
+        }
+        let request = ApiVersionsRequest {
+            client_software_name: software.into(),
+            client_software_version: "1".into(),
+            ..ApiVersionsRequest::default()
+        };
+        check(self.call(&request, 3).await?.error_code)
+    }
+
     /// Commits an offset with a member id and generation that may be stale.
     pub(super) async fn commit(&mut self, commit: &OldCommit) -> Result<(), RawError> {
         let request = OffsetCommitRequest {

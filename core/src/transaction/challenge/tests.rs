@@ -60,7 +60,7 @@ fn request_is_challenged_only_if_it_may_be_from_an_ended_transaction() {
         (&[false], 1, 1, Produce(1), 1),
         (&[true, false], 0, 1, Produce(1), 1),
         (&[true, true], 0, 1, Produce(1), 1),
-        (&[true, true], 0, 1, CommitOffsets(1), 2),
+        (&[true, true], 0, 1, CommitOffsets(1), 1),
     ] {
         let mut leader = Leader::default();
         assert!(leader.admit(1, kind));
@@ -82,18 +82,17 @@ fn retry_of_a_batch_that_precedes_the_challenged_one_is_admitted() {
 }
 
 #[test]
-fn new_connection_is_proof_only_for_a_producer_that_uses_none_twice() {
-    for (connections, is_admitted) in [([2, 3, 4], true), ([2, 2, 4], false)] {
-        let mut leader = Leader::default();
-        let arrival = leader.arrival(1);
-        leader.challenges.on_init(leader.destination(1), arrival);
-        for connection in connections {
-            leader
-                .challenges
-                .on_coordinator_request(PRODUCER, connection);
-        }
-        leader.end(true);
-        assert_eq!(leader.admit(5, CommitOffsets(1)), is_admitted);
+fn only_clients_that_are_known_to_retry_safely_are_challenged() {
+    for (name, version, expected) in [
+        ("apache-kafka-java", "3.9.1", true),
+        ("confluent-kafka-python", "2.16.2-rdkafka-2.16.2", true),
+        ("kafka-python", "3.0.13", true),
+        ("kafka-python", "10.0", true),
+        ("kafka-python", "2.3.3", false),
+        ("kafka-python", "unknown", false),
+        ("sarama", "v1.45.2", false),
+    ] {
+        assert_eq!(retries_safely(name, version), expected, "{name} {version}");
     }
 }
 

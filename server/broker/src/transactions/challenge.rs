@@ -9,7 +9,7 @@ use ottla_core::{
     partition::{Marker, ProducerIdAndEpoch},
     transaction::{
         Reply, Request,
-        challenge::{Challenges, Destination, Kind},
+        challenge::{Challenges, Destination, Kind, retries_safely},
         delayed::Arrival,
     },
 };
@@ -62,13 +62,15 @@ pub(crate) fn check_offsets<I: Io>(
         && let Some(destination) = partition(&offsets, producer)
         && !admit(broker, context, destination, Kind::CommitOffsets(digest))
     {
-        return Err(match context.api_version {
-            // KafkaJS retries no other code, and old Java clients fail on the next (KAFKA-7296).
-            ..2 => ErrorCode::UnknownTopicOrPartition,
-            _ => ErrorCode::CoordinatorLoadInProgress,
-        });
+        return Err(ErrorCode::CoordinatorLoadInProgress);
     }
-    delayed::check(broker, context, producer, step)
+    match delayed::check(broker, context, producer, step) {
+        // KafkaJS retries no other code.
+        Err(ErrorCode::CoordinatorNotAvailable) if context.api_version < 2 => {
+            Err(ErrorCode::UnknownTopicOrPartition)
+        }
+        result => result,
+    }
 }
 
 /// Checks an EndTxn, also with [`delayed::check`].
@@ -80,12 +82,8 @@ pub(crate) async fn check_end<I: Io>(
     commit: bool,
 ) -> Result<(), ErrorCode> {
     let (step, destination) = (Step::End { id }, coordinator(broker, producer, id));
-    lock(broker).on_coordinator_request(producer, context.connection.id);
-    // KafkaJS never retries EndTxn, and starts no transaction after one that failed.
-    let is_kafkajs = context.api_version == 1 && context.connection.client_software.get().is_none();
     // A producer awaits each response of its coordinator, so only a first request is doubtful.
     if delayed::last_connection(broker, producer, step) < Some(context.connection.id)
-        && !is_kafkajs
         && !admit(broker, context, destination, Kind::End(commit))
     {
         match call_coordinator(broker, id, Request::Describe(id.clone())).await {
@@ -125,10 +123,8 @@ pub(crate) fn on_added<I: Io>(
     let is_current = delayed::last_connection(broker, producer, Step::Add { id })
         == Some(arrival.order)
         && broker.transactions.returned_at(id) < Some(arrival.connected);
-    let mut challenges = lock(broker);
-    challenges.on_coordinator_request(producer, arrival.order);
     if is_current {
-        challenges.on_added(producer, arrival);
+        lock(broker).on_added(producer, arrival);
     }
 }
 
@@ -142,7 +138,9 @@ pub(super) fn on_marker<I: Io>(broker: &Broker<I>, to: &PartitionHandle<I>, mark
 }
 
 fn admit<I: Io>(broker: &Broker<I>, context: &RequestContext, to: Destination, kind: Kind) -> bool {
-    let is_admitted = lock(broker).admit(to, kind, arrival(broker, context));
+    let software = context.connection.client_software.get();
+    let is_admitted = !software.is_some_and(|it| retries_safely(&it.name, &it.version))
+        || lock(broker).admit(to, kind, arrival(broker, context));
     if !is_admitted {
         tracing::debug!(producer = ?to.sender.0, ?kind, "challenged a transactional request");
     }

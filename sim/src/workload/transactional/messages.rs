@@ -61,7 +61,7 @@ pub(super) struct Message {
 /// A connection for each destination, so that each finds its broker once.
 pub(super) struct Connections {
     client: ModelClient,
-    open: BTreeMap<String, RawClient>,
+    open: BTreeMap<(String, bool), RawClient>,
 }
 
 impl Connections {
@@ -80,13 +80,13 @@ impl Connections {
         };
         let ModelClient { io, bootstrap, .. } = &self.client;
         self.open
-            .entry(destination)
+            .entry((destination, message.is_challenged()))
             .or_insert_with(|| RawClient::new(io.clone(), bootstrap.clone()))
     }
 
     /// Sends a request that its producer has given up on, and therefore does not retry.
     pub(super) async fn send_abandoned(&mut self, message: &Message) {
-        drop(message.send_once(self.connection(message)).await);
+        drop(message.attempt(self.connection(message)).await);
     }
 
     /// Sends a request, with retries. Returns the producer id and epoch to use from now on.
@@ -95,7 +95,7 @@ impl Connections {
         let raw = self.connection(message);
         for attempt in 0..ATTEMPTS_MAX {
             match message
-                .send_once(raw)
+                .attempt(raw)
                 .await
                 .and_then(|(code, next)| raw.checked(code).map(|()| next))
             {
@@ -114,6 +114,18 @@ impl Connections {
 }
 
 impl Message {
+    /// Whether the producer names software that the broker challenges. Every other one does.
+    pub(super) fn is_challenged(&self) -> bool {
+        self.id.bytes().last().is_some_and(|it| it % 2 == 1)
+    }
+
+    async fn attempt(&self, raw: &mut RawClient) -> Result<(i16, ProducerIdAndEpoch), RawError> {
+        if self.is_challenged() {
+            raw.connect_as("librdkafka").await?;
+        }
+        self.send_once(raw).await
+    }
+
     async fn send_once(&self, raw: &mut RawClient) -> Result<(i16, ProducerIdAndEpoch), RawError> {
         let (
             transactional_id,

@@ -265,8 +265,10 @@ impl Transactor<'_> {
             self.send_in_background(write.clone());
         }
         self.end(name, None).await?;
-        let keeps_epoch =
-            !races && !self.sender.is_version_2 && self.transactions.is_multiple_of(2);
+        let keeps_epoch = !races
+            && !self.sender.is_version_2
+            && write.is_challenged()
+            && self.transactions.is_multiple_of(2);
         if keeps_epoch && let Step::Produce(partition, _) = &write.step {
             // The write arrives when the next transaction has added its partition.
             self.send(Step::AddPartition(partition.clone())).await?;

@@ -6,15 +6,22 @@
 
 use std::sync::Arc;
 
-use ottla_core::{partition::ProducerIdAndEpoch, transaction::Command};
+use ottla_core::{
+    partition::ProducerIdAndEpoch,
+    transaction::{Command, Request},
+};
 use ottla_io::Io;
 use ottla_wire::{
-    ErrorCode,
+    ErrorCode, Str,
     messages::{InitProducerIdRequest, InitProducerIdResponse},
 };
 
 use super::{change, compatible};
-use crate::{broker::Broker, context::RequestContext, transactions::challenge};
+use crate::{
+    broker::Broker,
+    context::RequestContext,
+    transactions::{call_coordinator, challenge},
+};
 
 /// Returns the producer's id and epoch.
 pub async fn handle<I: Io>(
@@ -51,6 +58,10 @@ pub async fn handle<I: Io>(
                 producer_epoch: next.epoch,
                 ..Default::default()
             },
+            // A new id waits only for its producer id. Sarama does not retry the other code.
+            Err(ErrorCode::ConcurrentTransactions) if is_new(broker, id).await => {
+                rejected(ErrorCode::CoordinatorLoadInProgress)
+            }
             Err(code) => rejected(compatible(code, context.api_version >= 4).into()),
         };
     }
@@ -73,4 +84,9 @@ pub async fn handle<I: Io>(
             rejected(ErrorCode::CoordinatorLoadInProgress)
         }
     }
+}
+
+async fn is_new<I: Io>(broker: &Broker<I>, id: &Str) -> bool {
+    let state = call_coordinator(broker, id, Request::Describe(id.clone())).await;
+    matches!(state, Err(ErrorCode::TransactionalIdNotFound))
 }

@@ -304,8 +304,7 @@ fn doubtful(context: &RequestContext, records: &[u8]) -> Option<BatchHeader> {
     if context.api_version >= ADDS_PARTITIONS || !is_transactional(records) {
         return None;
     }
-    let header = *batches_in(records).next()?.ok()?.header();
-    (!reused_sequences::is_kafkajs(context, &header)).then_some(header)
+    Some(*batches_in(records).next()?.ok()?.header())
 }
 
 fn rules<I: Io>(partition: &PartitionHandle<I>, context: &RequestContext, now: Timestamp) -> Rules {

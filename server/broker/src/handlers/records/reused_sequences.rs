@@ -7,12 +7,9 @@
 use bytes::Bytes;
 use ottla_core::log::{self, ProducerError};
 use ottla_io::Io;
-use ottla_wire::records::{BatchHeader, BatchView, RecordIter};
+use ottla_wire::records::{BatchView, RecordIter};
 
-use crate::{
-    context::RequestContext,
-    storage::{AppendError, Appended, Isolation, PartitionHandle},
-};
+use crate::storage::{AppendError, Appended, Isolation, PartitionHandle};
 
 /// The last Produce version of KafkaJS. Later clients keep a batch's records and sequence numbers
 /// together, and are spared the lookup.
@@ -20,17 +17,6 @@ pub(super) const VERSION_MAX: i16 = 7;
 
 /// Bounds the memory for each of the two decompressed batches.
 const COMPARED_BYTES_MAX: usize = 32 << 20;
-
-/// Whether a batch has KafkaJS's version and leader epoch, from a client without a software name.
-///
-/// Such a batch must not be challenged: KafkaJS retries a `send` by partitioning it again, which
-/// can lose or repeat the records for other brokers. Its abandoned batch instead conflicts with the
-/// next transaction's own, which fails that transaction.
-pub(super) fn is_kafkajs(context: &RequestContext, header: &BatchHeader) -> bool {
-    context.api_version == VERSION_MAX
-        && header.partition_leader_epoch == 0
-        && context.connection.client_software.get().is_none()
-}
 
 /// A copy of a batch that the partition will take for a duplicate. The original would keep the
 /// request's memory reserved.
