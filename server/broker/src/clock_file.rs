@@ -55,6 +55,7 @@ pub(crate) struct ClockFile<I> {
     io: I,
     path: PathBuf,
     is_synchronized: fn() -> bool,
+    last_run: Option<Timestamp>,
 }
 
 impl<I: Io> ClockFile<I> {
@@ -70,7 +71,8 @@ impl<I: Io> ClockFile<I> {
 
     async fn resume(io: &I, log_dir: &Path, is_synchronized: fn() -> bool) -> Option<Self> {
         let clock = io.expiry_clock()?;
-        if let Some(last) = last_run(io.disk(), log_dir).await {
+        let last_run = last_run(io.disk(), log_dir).await;
+        if let Some(last) = last_run {
             clock.resume(io.now(), last);
             clock.review(io.now(), is_synchronized);
         }
@@ -78,6 +80,7 @@ impl<I: Io> ClockFile<I> {
             io: io.clone(),
             path: log_dir.join(METADATA_PARTITION_DIR).join(FILE_NAME),
             is_synchronized,
+            last_run,
         })
     }
 
@@ -98,6 +101,11 @@ impl<I: Io> ClockFile<I> {
                  can also restart with ottla.clock.trusted=true"
             );
         }
+        // After a run with a clock that is behind, the right time would look like a long downtime.
+        let later = self
+            .last_run
+            .filter(|it| *it > time && !(self.is_synchronized)());
+        let time = later.unwrap_or(time);
         if let Err(error) = self
             .io
             .disk()
@@ -146,6 +154,27 @@ mod tests {
             flipped[at] ^= 1;
             assert_eq!((decode(&flipped), decode(&golden[..at])), (None, None));
         }
+    }
+
+    #[test]
+    fn only_a_confirmed_clock_moves_the_stored_time_back() {
+        let root = tempfile::tempdir().unwrap();
+        let log_dir = root.path().to_owned();
+        let test = |io: real::RealIo| async move {
+            let (disk, dir) = (io.disk(), log_dir.join(METADATA_PARTITION_DIR));
+            let tomorrow = Timestamp(io.now().wall.0 + 86_400_000);
+            disk.create_dir_all(&dir).await.unwrap();
+            disk.replace(&dir.join(FILE_NAME), encode(tomorrow).into())
+                .await
+                .unwrap();
+            let checks: [fn() -> bool; 2] = [|| false, || true];
+            for check in checks {
+                let file = ClockFile::resume(&io, &log_dir, check).await.unwrap();
+                file.write().await;
+                assert_eq!(last_run(disk, &log_dir).await.unwrap() < tomorrow, check());
+            }
+        };
+        real::run(test).unwrap();
     }
 
     #[test]
