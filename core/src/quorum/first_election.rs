@@ -7,7 +7,7 @@
 //! | the other voters | a granted pre-vote |
 //! | --- | --- |
 //! | one has not responded yet | waits, for a quarter of the election timeout |
-//! | one has rejected | is discarded, for three election timeouts after the first such grant |
+//! | one has rejected, or has fetched in a later epoch | is discarded, for three election timeouts after the first such grant |
 //! | otherwise | counts |
 
 use alloc::collections::BTreeSet;
@@ -37,6 +37,14 @@ impl FirstElection {
         };
     }
 
+    /// Records a voter's fetch, and returns whether this node must enter its epoch. A restored
+    /// voter may have forgotten its vote in that epoch, and would then elect a second leader.
+    pub fn on_fetch(&mut self, voter: i32, epoch: i32, own_epoch: i32) -> bool {
+        let is_later = epoch > own_epoch;
+        self.rejecting.extend(is_later.then_some(voter));
+        is_later
+    }
+
     /// Whether a grant that `arrived` counts; `None` while it waits. `timeout` is the election's.
     pub fn counts(&mut self, now: Instant, arrived: Instant, timeout: Duration) -> Option<bool> {
         if !self.awaited.is_empty() && now.since(arrived) < timeout / 4 {
@@ -55,6 +63,14 @@ mod tests {
     use super::*;
 
     proptest! {
+        #[test]
+        fn fetch_in_a_later_epoch_counts_as_a_rejection(epoch in 0..5) {
+            let mut first = FirstElection::default();
+            prop_assert_eq!(first.on_fetch(1, epoch, 2), epoch > 2);
+            let counts = first.counts(Instant(0), Instant(0), Duration::from_secs(1));
+            prop_assert_eq!(counts, Some(epoch <= 2));
+        }
+
         #[test]
         fn rejection_or_silence_delays_a_grant_but_never_for_ever(
             outcomes in prop::collection::vec(any::<Option<bool>>(), 0..4),

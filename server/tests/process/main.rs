@@ -26,6 +26,7 @@ mod console;
 mod dev;
 mod directories;
 mod dynamic_configs;
+mod first_election;
 mod forwarding;
 mod founding;
 mod kills;

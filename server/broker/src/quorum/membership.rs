@@ -101,6 +101,18 @@ impl<I: Io> Quorum<I> {
         generation
     }
 
+    /// Learns the epoch from a voter's fetch, until this node first knows a leader.
+    pub(crate) fn on_fetch_epoch(&self, by: ReplicaKey, epoch: i32) {
+        let own_epoch = self.shared.leader.borrow().epoch;
+        let is_later = self.voters().member(by).is_some()
+            && (self.state().first_election.as_mut())
+                .is_some_and(|first| first.on_fetch(by.id, epoch, own_epoch));
+        if is_later {
+            let leader = None;
+            self.step(Input::HeardOf { epoch, leader });
+        }
+    }
+
     /// Counts a request from a replica as a sign of life.
     pub(crate) fn on_replica_contact(&self, by: ReplicaKey) {
         if let Some(by) = self.voters().member(by) {

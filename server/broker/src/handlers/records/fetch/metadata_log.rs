@@ -45,6 +45,9 @@ pub(super) async fn handle<I: Io>(fetch: &Fetch<'_, I>, replica: Option<Replica>
     };
     let fetches = partitions(fetch, visibility);
     if let Some(replica) = &replica {
+        if let Some((quorum, first)) = broker.metadata.raft.quorum().zip(fetches.first()) {
+            quorum.on_fetch_epoch(key_of(replica), first.requested.current_leader_epoch);
+        }
         replica.record_progress(fetch, &fetches, |end| {
             report_to_quorum(broker, replica, end)
         });
@@ -113,12 +116,15 @@ fn report_to_quorum<I: Io>(broker: &Broker<I>, replica: &Replica, end: i64) -> O
     let Some(quorum) = broker.metadata.raft.quorum() else {
         return Some(replica.broker_epoch);
     };
-    let key = ReplicaKey {
+    // Progress on a replaced disk no longer counts, like that of an earlier broker epoch.
+    quorum.on_replica_fetch(key_of(replica), end)
+}
+
+fn key_of(replica: &Replica) -> ReplicaKey {
+    ReplicaKey {
         id: replica.id,
         directory_id: replica.directory_id,
-    };
-    // Progress on a replaced disk no longer counts, like that of an earlier broker epoch.
-    quorum.on_replica_fetch(key, end)
+    }
 }
 
 /// Adds the quorum leader to each result, and hides a high watermark that may be below the
