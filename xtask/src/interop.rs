@@ -331,8 +331,9 @@ fn build(broker: bool, loader: bool, simulator: bool) -> Result<(), Failure> {
     thread::scope(|scope| {
         let broker = scope.spawn(|| build(broker, &["--release", "--package", "ottla"]));
         let loader = build(loader, &["--package", "ottla-load"]);
+        let examples = ["--package", "ottla-sim", "--examples"];
         let simulator = match simulator {
-            true => sim::build().map(drop),
+            true => sim::build().and_then(|_| run(sim::cargo("build").args(examples))),
             false => Ok(()),
         };
         broker.join().unwrap_or_else(|panic| resume_unwind(panic))?;

@@ -35,6 +35,11 @@ def run(words, status=0, within=300, **more):
     return done.stdout.splitlines()
 
 
+def build(*words: str, cwd: pathlib.Path = ROOT, env: dict[str, str] | None = None) -> None:
+    """Compiles ahead of a snippet, so that the snippet's time limit covers only its program."""
+    run(["cargo", "build", "-q", *words], within=None, cwd=cwd, env=env)
+
+
 def begin(words, sign):
     """Starts what goes on until it is told to end, and waits for what it says when it is ready."""
     process = subprocess.Popen(words, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
@@ -77,7 +82,9 @@ def rust(file, name="write_views"):
     (file.parent / "Cargo.toml").write_text(
         f'[package]\nname = "{name}"\nedition = "2024"\n[[bin]]\nname = "{name}"\npath = "{file.name}"\n[workspace]\n[dependencies]\n{needed}')
     shutil.copy(ROOT / "Cargo.lock", file.parent)
-    return run(["cargo", "run", "-q"], cwd=file.parent, env={**os.environ, "CARGO_TARGET_DIR": str(ROOT / "target")})
+    env = {**os.environ, "CARGO_TARGET_DIR": str(ROOT / "target")}
+    build(cwd=file.parent, env=env)
+    return run(["cargo", "run", "-q"], cwd=file.parent, env=env)
 
 
 def rust_reads(file):
@@ -85,6 +92,7 @@ def rust_reads(file):
 
 
 def stream(file):
+    build("-p", "ottla-client", "--example", "page_views")
     for count, page in re.findall(r"(?m)^ *(\d+)  (/.*)$", "\n".join(run(["bash", "-e", file], cwd=ROOT))):
         counted[page] += int(count)
     assert sum(counted.values()) == 1000, f"{counted}: not all of 1000 views were counted"
