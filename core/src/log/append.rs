@@ -202,7 +202,14 @@ impl Log {
 
     /// Reports that the effects of all appends ending at or before `upto` are complete.
     pub fn written(&mut self, upto: i64) {
-        while self.undo.front().is_some_and(|undo| undo.after <= upto) {
+        self.written_until_roll(upto, false);
+    }
+
+    /// Like [`Log::written`]. A roll without records ends where the append before it does, so the
+    /// offset does not tell whether it can still fail.
+    pub(crate) fn written_until_roll(&mut self, upto: i64, is_rolling: bool) {
+        let is_complete = |undo: &Undo| undo.after <= upto && !(is_rolling && undo.before == upto);
+        while self.undo.front().is_some_and(is_complete) {
             self.undo.pop_front();
         }
         let before = self.written;

@@ -170,7 +170,8 @@ impl Durability {
             written = Some(first.end);
             self.unwritten_bytes -= first.bytes;
         }
-        log.written(written?);
+        let is_rolling = self.unwritten.front().map(|it| it.end) == written;
+        log.written_until_roll(written?, is_rolling);
         // A segment roll may already have synced these records.
         if log.written_end() > self.synced_end {
             self.oldest_unsynced.get_or_insert(now);

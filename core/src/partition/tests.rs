@@ -218,6 +218,41 @@ fn full_disk_fails_appends_but_not_reads_and_appends_recover() {
     );
 }
 
+#[test]
+fn roll_behind_an_unwritten_append_is_undone_wherever_the_disk_fills() {
+    for completed in 0..6 {
+        let mut world = World::new(FlushPolicy::Synced);
+        (
+            world.config.log.compact,
+            world.config.log.compaction.max_lag_ms,
+        ) = (true, 1);
+        world.step(Input::Configure(Box::new(world.config.clone())));
+        world.append(Acks::All);
+        world.now.wall.0 += 1_000;
+        world.step(Input::Cleaner(CleanerInput::RollIfOverdue));
+        assert_eq!(world.partition.log().active_base(), 1);
+        for _ in 0..completed {
+            world.change(None);
+            world.end_sync(true);
+        }
+        let unfinished = |world: &World| {
+            world.partition.log().active_base() == 1
+                && world
+                    .queue
+                    .iter()
+                    .any(|(_, it)| matches!(it, Effect::Create(_)))
+        };
+        assert!(unfinished(&world));
+        while unfinished(&world) {
+            world.change(Some(true));
+            world.end_sync(true);
+        }
+        assert_eq!(world.partition.log().active_base(), 0, "after {completed}");
+        world.run_until_idle();
+        world.check();
+    }
+}
+
 /// The queued deletions.
 fn deletions(world: &World) -> Vec<Vec<FileName>> {
     let queued = world.queue.iter();
