@@ -5,7 +5,6 @@ usage: takeover.py OTTLA_BINARY FOLDER. Prints `ok NAME` or `FAILED NAME: why` a
 import pathlib
 import re
 import shutil
-import socket
 import subprocess
 import sys
 import time
@@ -13,21 +12,14 @@ import time
 from confluent_kafka.admin import AdminClient
 
 from load import Reader, Writer, within
+from secured import free_ports
 from suite import KAFKA, expect, kafka, play
 
 OTTLA = pathlib.Path(sys.argv[1]).absolute()
 FOLDER = pathlib.Path(sys.argv[2]).absolute()
 CLUSTER, TOPIC, PARTITIONS = "MkU3OEVBNTcwNTJENDM2Qk", "orders", 6
 NODES = (1, 2, 3)
-
-
-def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
-
-
-PORTS = {number: (free_port(), free_port()) for number in NODES}
+PORTS = dict(zip(NODES, zip(*[iter(free_ports(6, 24100))] * 2)))
 BOOTSTRAP = ",".join(f"127.0.0.1:{clients}" for clients, _ in PORTS.values())
 
 
