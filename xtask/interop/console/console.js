@@ -130,7 +130,8 @@ const checks = {
     await open('Groups')
     await link(GROUP).click()
     await stat('Total lag', '0')
-    ottla(['produce', 'orders'], lines(1200))
+    // An empty partition may have no committed offset, and then has no lag. This key's has one.
+    ottla(['produce', 'orders', '--key', 'markup'], lines(1200))
     await stat('Total lag', '1,200')
     consume(1200)
     await stat('Total lag', '0')
