@@ -216,6 +216,8 @@ impl Bench {
             cost.bytes += match &event.what {
                 EventKind::DiskWrite { len, .. } | EventKind::DiskRead { len, .. } => *len,
                 EventKind::DiskSync { .. } | EventKind::DiskTruncate { .. } => 0,
+                // A rename is one operation with two events.
+                EventKind::DiskName { operation, .. } if *operation == "rename to" => continue,
                 EventKind::DiskName { path, operation } => {
                     let is_log = Path::new(path).extension().is_some_and(|it| it == "log");
                     rolled |= *operation == "open" && is_log;
