@@ -117,6 +117,8 @@ impl<'a> Build<'a> {
             )
             .env("CFLAGS", &self.c_flags)
             .env("CARGO_INCREMENTAL", "0")
+            // The linker strips it anyway.
+            .env("CARGO_PROFILE_SIM_DEBUG", "none")
             // The allocator's C code embeds its compile time. Fix that at the Unix epoch.
             .env("SOURCE_DATE_EPOCH", "0")
             .stdout(Stdio::piped())

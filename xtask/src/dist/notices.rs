@@ -89,7 +89,8 @@ fn tools() -> Result<PathBuf, Failure> {
     let dir = crate::process::root().join("target/tools");
     for (tool, version, args) in TOOLS {
         run(crate::process::cargo()
-            .args(["install", "--quiet", "--locked", "--root"])
+            // Each runs once, so optimizing it costs more than it saves.
+            .args(["install", "--quiet", "--locked", "--debug", "--root"])
             .arg(&dir)
             .args([tool, "--version", version])
             .args(args))?;

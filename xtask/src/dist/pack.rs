@@ -23,26 +23,11 @@ const FILES: [(&str, &str); 7] = [
     ("xtask/dist/ottla.service", "config/ottla.service"),
 ];
 
-/// Documents and scenarios that keep their source paths, so that relative links still work. A
-/// directory includes all of its files.
-const COPIED_AS_IS: [&str; 19] = [
-    "docs/deployment.md",
-    "docs/cli.md",
-    "docs/console.md",
-    "docs/console.png",
-    "docs/operations.md",
-    "docs/configuration.md",
-    "docs/compatibility.md",
-    "docs/reference.md",
-    "docs/monitoring.md",
-    "xtask/dist/monitoring",
-    "docs/recorder.md",
-    "docs/dev.md",
-    "docs/tiered-storage.md",
-    "docs/replication.md",
-    "docs/loading.md",
+/// Directories whose files keep their source paths, so that relative links still work.
+const COPIED_AS_IS: [&str; 5] = [
+    "docs",
     "docs/adr",
-    "docs/performance.md",
+    "xtask/dist/monitoring",
     "client/load/examples",
     "scenarios",
 ];
@@ -75,11 +60,8 @@ pub(super) fn files(root: &Path, dir: &Path) -> Result<(), Failure> {
     let mut copies = Vec::new();
     for name in COPIED_AS_IS {
         let path = root.join(name);
-        if path.is_file() {
-            copies.push((name.to_owned(), name.to_owned()));
-            continue;
-        }
-        for file in fs::read_dir(&path).map_err(at(&path))?.flatten() {
+        let entries = fs::read_dir(&path).map_err(at(&path))?.flatten();
+        for file in entries.filter(|entry| entry.path().is_file()) {
             let name = format!("{name}/{}", file.file_name().to_string_lossy());
             copies.push((name.clone(), name));
         }
