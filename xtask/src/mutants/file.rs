@@ -53,6 +53,8 @@ pub(super) struct Mutant {
     /// Maximum number of fuzzing seeds.
     #[serde(default = "seeds")]
     pub(super) seeds: u64,
+    /// A seed that has caught the mutant: of its scenario, or else of fuzzing. It runs first.
+    pub(super) first_seed: Option<u64>,
     /// Whether fuzzing generates multi-node clusters.
     #[serde(default)]
     pub(super) cluster: bool,
@@ -135,6 +137,7 @@ impl Mutant {
             scenarios: Vec::new(),
             scenario_seeds: scenario_seeds(),
             seeds: SEEDS,
+            first_seed: None,
             cluster: true,
         }
     }

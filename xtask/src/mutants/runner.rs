@@ -286,16 +286,23 @@ fn run_seeds(
     seeds: u64,
     fuzz: &FuzzOptions,
 ) -> Result<Option<(u64, Vec<String>)>, Failure> {
-    let mut fuzzing = simulator.command(tree);
-    fuzzing.args(["fuzz", "--no-mutations", "--seeds", &seeds.to_string()]);
-    fuzzing.arg(match mutant.cluster {
-        true => "--cluster",
-        false => "--single",
-    });
-    if let Some(jobs) = fuzz.jobs {
-        fuzzing.args(["--jobs", &jobs.to_string()]);
+    let hint = mutant.first_seed.filter(|seed| *seed <= seeds);
+    for (from, count) in hint.map(|seed| (seed, 1)).into_iter().chain([(1, seeds)]) {
+        let mut fuzzing = simulator.command(tree);
+        fuzzing.args(["fuzz", "--no-mutations", "--from", &from.to_string()]);
+        fuzzing.args(["--seeds", &count.to_string()]);
+        fuzzing.arg(match mutant.cluster {
+            true => "--cluster",
+            false => "--single",
+        });
+        if let Some(jobs) = fuzz.jobs {
+            fuzzing.args(["--jobs", &jobs.to_string()]);
+        }
+        if let Some(failure) = first_failure(&output_of(&mut fuzzing)?) {
+            return Ok(Some(failure));
+        }
     }
-    Ok(first_failure(&output_of(&mut fuzzing)?))
+    Ok(None)
 }
 
 /// Runs an example application with increasing seeds until one fails. Its failures are not shrunk.
@@ -336,7 +343,8 @@ fn run_scenario(
     scenario: &Path,
     fuzz: &FuzzOptions,
 ) -> Result<Option<(u64, Vec<String>)>, Failure> {
-    let seeds: Vec<u64> = (1..=mutant.scenario_seeds).collect();
+    let mut seeds: Vec<u64> = (1..=mutant.scenario_seeds).collect();
+    seeds.sort_by_key(|seed| Some(*seed) != mutant.first_seed);
     for chunk in seeds.chunks(fuzz.concurrency()) {
         let failures = thread::scope(|scope| {
             let run = |&seed| scope.spawn(move || run_seed(tree, simulator, scenario, seed));
