@@ -25,6 +25,8 @@ mod principal_rules;
 pub mod sasl;
 pub mod scram;
 mod secret;
+#[doc(hidden)]
+pub mod stale_trust;
 mod token;
 
 pub use authorizer::{Authorizer, Decision, TopicGrants};

@@ -9,6 +9,7 @@ mod large_requests;
 mod patterns;
 mod readiness;
 mod response_memory;
+mod stale_trust;
 mod unsupported;
 
 use std::{

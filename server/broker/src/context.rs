@@ -94,6 +94,8 @@ pub struct ClientState {
     /// Re-authentication can change only which of them applies.
     callers: [OnceLock<Arc<Caller>>; 2],
     is_from_token: AtomicBool,
+    /// Whether a controller on an empty or restored disk accepted it before it had caught up.
+    pub(crate) is_early: bool,
     pub(crate) grants: Mutex<TopicGrants>,
     /// The monotonic time, in nanoseconds, until which no request may start; 0 if not muted.
     muted_until: AtomicU64,

@@ -152,6 +152,13 @@ pub enum RequestError {
         /// The caller's principal.
         principal: String,
     },
+    /// The connection was admitted by credentials that the current metadata may have revoked.
+    #[doc(hidden)]
+    #[error("{api} is not served: this controller admitted the peer before it had the metadata")]
+    StaleTrust {
+        /// The API.
+        api: ApiKey,
+    },
 }
 
 impl RequestError {
@@ -299,6 +306,10 @@ pub(crate) struct Started {
 
 /// Like [`handle`], for a connection, which has to keep its requests in order.
 pub(crate) fn start<I: Io>(broker: &Arc<Broker<I>>, request: Request) -> Started {
+    let api = request.context.api_key;
+    if !request.context.is_forwarded && !broker.standing(&request.context).serves(api) {
+        return Started::completed(Err(RequestError::StaleTrust { api }));
+    }
     if request.unsupported_api_versions {
         let response = api_versions::unsupported_version(&request.context);
         return Started::completed(

@@ -7,9 +7,10 @@ use ottla_io::{
     tls::{Tls, TlsSettings},
 };
 use ottla_wire::{
-    ApiRequest, Decoder, Message as _,
+    ApiRequest, Decoder, ErrorCode, Message as _,
     messages::{
-        ApiVersionsRequest, IncrementalAlterConfigsRequest, ResponseHeader,
+        ApiVersionsRequest, BeginQuorumEpochRequest, IncrementalAlterConfigsRequest,
+        ResponseHeader, begin_quorum_epoch_request as begin,
         incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig},
     },
 };
@@ -191,6 +192,34 @@ fn controller_on_an_empty_disk_fetches_its_trust_before_it_admits_anyone() {
     let _empty = cluster.start(id, "");
     assert!(call(cluster.ports[id], FORMER, &ApiVersionsRequest::default()).is_none());
     assert_eq!(cluster.admitted(id), [true, false, false]);
+}
+
+#[test]
+fn empty_controller_without_a_leader_serves_only_an_election_and_confirms_its_result() {
+    let cluster = Controllers::new(2);
+    let _empty = cluster.start(0, "");
+    let alter = IncrementalAlterConfigsRequest::default();
+    assert_eq!(cluster.admitted(0), [true; 3]);
+    assert!(call(cluster.ports[0], FORMER, &alter).is_none());
+    let announcement = BeginQuorumEpochRequest {
+        topics: vec![begin::TopicData {
+            topic_name: "__cluster_metadata".into(),
+            partitions: vec![begin::PartitionData {
+                leader_id: 1,
+                leader_epoch: 5,
+                ..Default::default()
+            }],
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let response = call(cluster.ports[0], FORMER, &announcement).unwrap();
+    assert_eq!(response.error_code, ErrorCode::BrokerNotAvailable as i16);
+
+    let _other = cluster.start(1, "");
+    for port in &cluster.ports {
+        eventually(|| call(*port, NODE, &alter).is_some());
+    }
 }
 
 #[test]

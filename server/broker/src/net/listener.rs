@@ -237,6 +237,14 @@ async fn wait_for_metadata<I: Io>(
     broker.check_stored_security()
 }
 
+async fn refresh_trust<I: Io>(shared: Arc<Shared<I>>, mut phase: watch::Receiver<Phase>) {
+    tokio::select! {
+        biased;
+        _ = phase.wait_for(|phase| *phase != Phase::Serving) => {}
+        () = shared.broker.refresh_trust() => {}
+    }
+}
+
 /// Accepts connections until the broker shuts down.
 async fn accept<I: Io>(
     shared: Arc<Shared<I>>,
@@ -258,6 +266,13 @@ async fn accept<I: Io>(
     if has_tls {
         // The dynamic configuration may have replaced the stores of the file.
         shared.broker.reload_tls_stores().await;
+    }
+    if has_tls && settings.is_for_controllers && shared.broker.has_stale_trust(has_tls) {
+        let refresh = refresh_trust(Arc::clone(&shared), phase.clone());
+        shared
+            .broker
+            .io
+            .spawn_detached("refresh-trust", Box::pin(refresh));
     }
     let mut failed_at = None;
     loop {
@@ -309,6 +324,10 @@ impl<I: Io> Shared<I> {
         security: Option<&ListenerSecurity>,
         (peer, local): (SocketAddr, SocketAddr),
     ) -> Arc<ConnectionInfo> {
+        let mut client = ClientState::new(security.map(|it| it.protocol).unwrap_or_default());
+        client.is_early = listener.is_for_controllers
+            && security.is_some()
+            && self.broker.has_stale_trust(client.protocol.has_tls());
         Arc::new(ConnectionInfo {
             id: self.next_id.fetch_add(1, Ordering::Relaxed),
             since: self.broker.io.now().monotonic,
@@ -319,7 +338,7 @@ impl<I: Io> Shared<I> {
             local,
             client_software: OnceLock::new(),
             fetch_answered: AtomicU64::default(),
-            client: ClientState::new(security.map(|it| it.protocol).unwrap_or_default()),
+            client,
         })
     }
 

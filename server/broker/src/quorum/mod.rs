@@ -203,6 +203,8 @@ struct State {
     waiting: BTreeMap<Ticket, oneshot::Sender<ElectionResponse>>,
     next_ticket: u64,
     is_stopped: bool,
+    /// Whether the TLS stores were reloaded after this node had caught up.
+    has_current_stores: bool,
     /// The end of the metadata that this node has replayed.
     replayed: LogEnd,
     last_batches: unpersisted::LastBatches,
@@ -271,6 +273,7 @@ impl<I: Io> Quorum<I> {
                 waiting: BTreeMap::new(),
                 next_ticket: 0,
                 is_stopped: false,
+                has_current_stores: false,
                 replayed: LogEnd::default(),
                 last_batches: unpersisted::LastBatches::default(),
                 snapshot: None,

@@ -130,6 +130,19 @@ impl SaslListener {
         Ok(())
     }
 
+    /// Whether `principal` may have logged in with a credential from the metadata log, before the
+    /// node had loaded it.
+    pub(crate) fn may_be_stored(&self, principal: &ottla_core::security::Principal) -> bool {
+        let is_stored = |mechanism: &Mechanism| match mechanism {
+            Mechanism::Scram(variant) => self
+                .own_logins
+                .get(variant)
+                .is_none_or(|own| own.0 != principal.name().as_str()),
+            _ => false,
+        };
+        principal.is_from_token() || self.policy.mechanisms.keys().any(is_stored)
+    }
+
     pub(super) fn enables(&self, mechanism: Mechanism) -> bool {
         self.policy.mechanisms.contains_key(&mechanism)
     }

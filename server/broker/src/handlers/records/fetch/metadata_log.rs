@@ -5,6 +5,7 @@
 use ottla_core::{
     fetch::{FetchLimits, PartitionRequest},
     quorum::ReplicaKey,
+    security::stale_trust::Standing,
 };
 use ottla_io::Io;
 use ottla_wire::{
@@ -76,7 +77,11 @@ pub(super) async fn handle<I: Io>(fetch: &Fetch<'_, I>, replica: Option<Replica>
 
 fn partitions<I: Io>(fetch: &Fetch<'_, I>, visibility: Visibility) -> Vec<PartitionFetch<I>> {
     let partition = |(key, requested): &(FetchSessionKey, PartitionRequest)| {
-        let mut partition = PartitionFetch::new(find(fetch.broker, key), *requested, visibility);
+        let log = match fetch.broker.standing(fetch.context) {
+            Standing::Full => find(fetch.broker, key),
+            _ => Err(ErrorCode::NotLeaderOrFollower),
+        };
+        let mut partition = PartitionFetch::new(log, *requested, visibility);
         if requested.max_bytes == 0 {
             // Kafka's controllers set only the request's total `max_bytes`.
             partition.requested.max_bytes = fetch.request.max_bytes;
