@@ -100,6 +100,7 @@ pub(super) fn new_partition(image: &MetadataImage, replicas: &[i32]) -> Option<P
         partition_epoch: 0,
         unclean_epoch: None,
         lost_from: [].into(),
+        unseen_elections: [].into(),
     })
 }
 

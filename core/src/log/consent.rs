@@ -9,6 +9,8 @@ pub struct LossConsent {
     pub(crate) unclean_epoch: Option<i32>,
     /// That election is the last one, and chose this replica.
     pub(crate) is_unclean_leader: bool,
+    /// A snapshot may hide an unclean election up to this leader epoch. That accepts no loss.
+    pub(crate) unseen_epoch: Option<i32>,
     /// This replica is in neither the ISR nor the ELR.
     pub(crate) is_out_of_sync: bool,
     /// The leader may remove tombstones that a copying follower has yet to fetch.

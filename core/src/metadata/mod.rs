@@ -26,6 +26,7 @@ pub mod throttles;
 pub(crate) mod tiering;
 mod topics;
 mod transaction;
+mod unseen_elections;
 
 #[cfg(test)]
 mod tests;

@@ -148,7 +148,8 @@ impl PartitionImage {
                 self.unclean_epoch
                     .map(super::unclean_election_field)
                     .into_iter()
-                    .chain(self.lost_from_field()),
+                    .chain(self.lost_from_field())
+                    .chain(self.unseen_elections_field()),
             ),
         }
     }

@@ -75,6 +75,10 @@ pub struct PartitionImage {
     #[doc(hidden)]
     #[serde(skip)]
     pub lost_from: Box<[(i32, Uuid)]>,
+    /// Each replica that may have missed an unclean election, and the last possible epoch of that.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub unseen_elections: Box<[(i32, i32)]>,
 }
 
 impl PartitionImage {
@@ -162,6 +166,7 @@ impl PartitionImage {
             partition_epoch: 0,
             unclean_epoch: None,
             lost_from: Box::new([]),
+            unseen_elections: Box::new([]),
         }
     }
 
@@ -184,7 +189,9 @@ impl PartitionImage {
             partition_epoch: record.partition_epoch,
             unclean_epoch: unclean_epoch(&record.unknown_tagged_fields),
             lost_from: super::lost_from::decode(&record.unknown_tagged_fields),
+            unseen_elections: Box::new([]),
         };
+        partition.read_unseen_elections(&record.unknown_tagged_fields);
         // Records from before KIP-858 name no directories.
         if partition.directories.is_empty() {
             partition.directories = partition
@@ -238,6 +245,7 @@ impl PartitionImage {
             self.recovering = change.leader_recovery_state == 1;
         }
         self.partition_epoch += 1;
+        self.unseen_elections = self.remaining_unseen_elections();
     }
 }
 

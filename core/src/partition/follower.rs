@@ -133,7 +133,7 @@ impl Partition {
             return self.repair(now, lost, &leader, out);
         }
         if self.on_comparison(now, &leader, out)
-            || !self.check_rejoin(to, &leader, out)
+            || !self.check_rejoin(now, to, &leader, out)
             || self.discards_slow_copy(now, to, &leader, out)
         {
             return self.maybe_fetch(out);

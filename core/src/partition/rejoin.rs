@@ -7,6 +7,8 @@
 //! | state | fetch offset | response | result |
 //! | --- | --- | --- | --- |
 //! | out of sync, with a log from before an unclean election | [`BEYOND_ANY_LOG`] | any | it copies the log again |
+//! | the same, but a snapshot only fails to rule the election out | [`BEYOND_ANY_LOG`], after `comparison.rs` | the leader lacks committed records | it keeps its log, unless the user accepts the loss |
+//! | the same | the same | any other end of the leader's log | it copies the log again |
 //! | `Unchecked` | the log end | starts an epoch of an earlier leader | `Doubted`; nothing is appended |
 //! | `Unchecked` | the log end | other records | `Confirmed` |
 //! | `Doubted` | the last record | has that record's batch | `Confirmed`; nothing is appended |
@@ -20,7 +22,7 @@ use alloc::vec::Vec;
 use super::{
     Found, LeaderLog, Output, Partition, ReplicaFetch, comparison::Comparison, slow_copy::SlowCopy,
 };
-use crate::{batch, marks};
+use crate::{batch, marks, time::Now};
 
 /// A leader responds to this fetch offset at once, and does not count it towards the ISR. The
 /// follower thus keeps its log for as long as the leader is unreachable.
@@ -63,8 +65,12 @@ impl Partition {
     }
 
     fn predates_unclean_election(&self) -> bool {
+        self.predates(self.config.consent.unclean_epoch)
+    }
+
+    fn predates(&self, election: Option<i32>) -> bool {
         let consent = self.config.consent;
-        let Some(unclean) = consent.unclean_epoch.filter(|_| consent.is_out_of_sync) else {
+        let Some(unclean) = election.filter(|_| consent.is_out_of_sync) else {
             return false;
         };
         let end = self.log.log_end();
@@ -83,6 +89,9 @@ impl Partition {
         if self.predates_unclean_election() {
             return Some(BEYOND_ANY_LOG);
         }
+        if self.predates(self.config.consent.unseen_epoch) {
+            return self.comparison_offset().or(Some(BEYOND_ANY_LOG));
+        }
         self.rejoin.reported_in = Some(self.replication.epoch());
         let is_doubted = self.rejoin.last_batch == LastBatch::Doubted;
         self.comparison_offset()
@@ -92,6 +101,7 @@ impl Partition {
     /// Applies the table above. Returns whether the follower goes on to apply the response.
     pub(super) fn check_rejoin(
         &mut self,
+        now: Now,
         to: &ReplicaFetch,
         leader: &LeaderLog,
         out: &mut Vec<Output>,
@@ -99,6 +109,18 @@ impl Partition {
         let end = self.log.log_end();
         if self.predates_unclean_election() {
             self.copy_again(leader.log_start, out);
+            return false;
+        }
+        if self.predates(self.config.consent.unseen_epoch) {
+            let leader_end = match leader.found {
+                Found::Parted(end) => Some(end.end_offset),
+                Found::OutOfRange { log_end } => Some(log_end),
+                Found::Records(_) | Found::Snapshot => None,
+            };
+            match leader_end.is_none_or(|end| self.keeps_committed(end, leader.log_start)) {
+                true => self.fetch_loop.back_off(now),
+                false => self.copy_again(leader.log_start, out),
+            }
             return false;
         }
         let records = match &leader.found {

@@ -243,6 +243,7 @@ impl<'a> Reconciler<'a> {
     ) -> PartitionConfig {
         let mut config = config.clone();
         config.consent.unclean_epoch = partition.unclean_epoch;
+        config.consent.unseen_epoch = partition.unseen_epoch(self.node_id);
         config.consent.is_unclean_leader = partition.leader == self.node_id
             && partition.unclean_epoch == Some(partition.leader_epoch);
         config.consent.is_out_of_sync = !partition.is_in_sync(self.node_id)

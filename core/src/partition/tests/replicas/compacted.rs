@@ -198,3 +198,31 @@ fn follower_with_other_records_in_the_same_epoch_keeps_them_and_stays_out_of_the
         assert_eq!(node.partition.loss_alert().is_some(), next_offset.is_none());
     }
 }
+
+proptest! {
+    #[test]
+    fn follower_that_may_have_missed_an_election_copies_once_unless_it_has_the_only_copy(
+        (own_end, elected_at, later) in (1..8_i64, 1..8_i64, 0..3_i64),
+        (own_removed, removed, is_accepted) in any::<(u16, u16, bool)>(),
+    ) {
+        let (mut node, own) = (Replicas::node(1, 1, 1), model(own_end, i64::MAX, own_removed));
+        follow(&mut node, 0, &own, i64::MAX, None);
+        respond(&mut node, own_end, Found::Records(Bytes::new()));
+        node.config.consent.unseen_epoch = Some(1);
+        node.config.consent.allows_unclean_elections = is_accepted;
+        if elected_at < own_end && !is_accepted {
+            node.step(Input::Configure(Box::new(node.config.clone())));
+            node.role = AssignedRole::Follow { epoch: 1, leader: 0 };
+            node.step(Input::Follow { epoch: 1, leader: 0 });
+            let end = EpochEnd { leader_epoch: 0, end_offset: elected_at };
+            respond(&mut node, elected_at, Found::Parted(end));
+            prop_assert_eq!(stored(&node), own);
+            prop_assert!(node.partition.loss_alert().is_some());
+        } else {
+            let leader = model(elected_at + later, elected_at, removed);
+            follow(&mut node, 1, &leader, i64::MAX, None);
+            prop_assert_eq!(&stored(&node), &leader);
+            prop_assert!(!follow(&mut node, 2, &leader, i64::MAX, None));
+        }
+    }
+}
