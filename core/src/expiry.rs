@@ -13,6 +13,7 @@
 //! | the wall clock is within a minute of the reference | | the wall clock applies |
 //! | it is further ahead | | expiry uses the reference |
 //! | it is further behind | | new timestamps use the reference |
+//! | the expiry time is before the node's last run, and the clock is not synchronized | | the stored time stays |
 //!
 //! A node reports its time without the jumps since its start, so a time server that misleads all
 //! nodes does not move the median. Nor do clocks in doubt confirm each other.
@@ -68,6 +69,18 @@ fn take(now: Now, fields: &mut Vec<RawTaggedField>) -> Option<Now> {
     let field = fields.remove(fields.iter().position(|it| it.tag == TIME_TAG)?);
     let wall = Timestamp(i64::from_be_bytes(*field.data.first_chunk()?).max(0));
     Some(Now { wall, ..now })
+}
+
+/// The time to store for the next [`ExpiryClock::resume`]. After a run with a clock that is behind,
+/// the right time would look like a long downtime.
+#[doc(hidden)]
+pub fn time_to_store(
+    time: Timestamp,
+    last_run: Option<Timestamp>,
+    is_synchronized: impl FnOnce() -> bool,
+) -> Timestamp {
+    let later = last_run.filter(|it| *it > time && !is_synchronized());
+    later.unwrap_or(time)
 }
 
 /// The reference of one process.
@@ -240,6 +253,16 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn only_a_synchronized_clock_moves_the_stored_time_back(error in -DAY..DAY) {
+            let (last, time) = (at(0, 0).wall, at(0, error).wall);
+            prop_assert_eq!(time_to_store(time, None, || false), time);
+            prop_assert_eq!(time_to_store(time, Some(last), || true), time);
+            let stored = time_to_store(time, Some(last), || false);
+            prop_assert_eq!(stored, time.max(last));
+            prop_assert!(!restarted(at(9, 0), stored).review(at(9, 0), || false));
+        }
+
         #[test]
         fn restarts_with_a_clock_far_ahead_count_only_the_uptime(
             runs in prop::collection::vec((1..400_i64, 0..100_000_u64), 1..6),

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use ottla_core::time::Timestamp;
+use ottla_core::{expiry::time_to_store, time::Timestamp};
 use ottla_io::{Disk, Io};
 
 use crate::{config, metadata::MetadataSettings, quorum::METADATA_PARTITION_DIR};
@@ -101,11 +101,7 @@ impl<I: Io> ClockFile<I> {
                  can also restart with ottla.clock.trusted=true"
             );
         }
-        // After a run with a clock that is behind, the right time would look like a long downtime.
-        let later = self
-            .last_run
-            .filter(|it| *it > time && !(self.is_synchronized)());
-        let time = later.unwrap_or(time);
+        let time = time_to_store(time, self.last_run, self.is_synchronized);
         if let Err(error) = self
             .io
             .disk()
