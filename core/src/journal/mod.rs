@@ -13,7 +13,7 @@
 //! | A partition's state | Event | Next state |
 //! |---|---|---|
 //! | none, Direct | a write | Direct |
-//! | Direct | a sync of small writes only | Eligible |
+//! | Direct | a sync of small writes only, none of them the first after a roll | Eligible |
 //! | Eligible | [`Journal::next_job`]; or that while a partition is Unrestored or Lost | Acquiring; none |
 //! | Acquiring | the token file is durable; or cannot be created | Active; none |
 //! | Acquiring | the sync of the token file fails | Unrestored |
@@ -223,6 +223,8 @@ impl Journal {
         let has_space = pieces.is_some() && self.make_space(&mut wakeups.partitions);
         let direct = State::Direct { is_small: true };
         match self.partitions.entry(partition).or_insert(direct) {
+            // This write overlaps the roll's release, and their order must not decide on a token.
+            State::Direct { is_small } if position == 0 && segment > 0 => *is_small = false,
             State::Direct { is_small } => *is_small &= pieces.is_some(),
             State::Active(active) => {
                 let entry = pieces.zip(u32::try_from(position).ok());

@@ -169,3 +169,19 @@ fn a_frame_voids_a_cached_scan_and_a_running_one() {
     model.journal.on_scanned(start, Contents::default());
     assert!(model.journal.scanned().is_err());
 }
+
+#[test]
+fn rolled_partition_acquires_its_token_with_the_second_append() {
+    for is_write_late in [false, true] {
+        let (mut journal, pieces) = (journaling().journal, [bytes::Bytes::from("a")]);
+        for position in 0..2 {
+            journal.on_write(99, (7, position), Some(&pieces));
+            if position == 0 && !is_write_late {
+                journal.begin_release(99);
+            }
+            journal.begin_segment_sync(99, 7);
+            journal.end_segment_sync(99, 7, true);
+            assert_eq!(journal.next_job(99).is_some(), position == 1);
+        }
+    }
+}
