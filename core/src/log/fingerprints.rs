@@ -8,6 +8,15 @@
 //! | no producer | the batches that it names |
 //! | only the producer of the batch before it | that batch |
 //! | any other producer | its fingerprint |
+//!
+//! Only the last kind is recorded when it is written. A new log starts with an empty file, so that
+//! a lost file differs from a log that needs no fingerprint.
+//!
+//! | a snapshot without a fingerprint | recovery |
+//! | --- | --- |
+//! | is of the last kind | scans the log, and records it |
+//! | precedes the oldest fingerprint, or the file is missing or invalid | the same |
+//! | any other | needs no scan |
 
 use alloc::vec::Vec;
 
@@ -31,6 +40,11 @@ pub struct Fingerprint {
 }
 
 impl Fingerprint {
+    pub(super) fn new(offset: i64, contents: &[u8]) -> Self {
+        let crc = crc32fast::hash(contents);
+        Self { offset, crc }
+    }
+
     /// The fingerprint of the snapshot at `offset`, if it needs one.
     #[must_use]
     pub fn of(offset: i64, contents: &[u8]) -> Option<Self> {
@@ -42,21 +56,26 @@ impl Fingerprint {
             .ok()?
             .iter()
             .all(|it| is_last(&it.1));
-        (!is_evident).then(|| Self {
-            offset,
-            crc: crc32fast::hash(contents),
-        })
+        (!is_evident).then(|| Self::new(offset, contents))
     }
 }
 
-/// The most recent fingerprints, oldest first.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Fingerprints(Vec<Fingerprint>);
+/// The contents of the file. The default stands for a missing one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Fingerprints {
+    /// The most recent fingerprints, oldest first.
+    entries: Vec<Fingerprint>,
+    /// From this offset on, each snapshot that needs a fingerprint has one.
+    complete_from: Option<i64>,
+}
 
 impl Fingerprints {
     /// Parses the file. `None` if its version or checksum is wrong.
     #[must_use]
     pub fn parse(file: &[u8]) -> Option<Self> {
+        if file.is_empty() {
+            return Some(Self::new(Vec::new()));
+        }
         let (payload, crc) = file.split_last_chunk()?;
         let entries = payload.strip_prefix(&[VERSION])?.as_chunks::<ENTRY_BYTES>();
         let entries = entries.0.iter().map(|entry| {
@@ -64,16 +83,30 @@ impl Fingerprints {
             let (offset, crc) = (rest.get_i64(), rest.get_u32());
             Fingerprint { offset, crc }
         });
-        (crc32fast::hash(payload).to_be_bytes() == *crc).then(|| Self(entries.collect()))
+        (crc32fast::hash(payload).to_be_bytes() == *crc).then(|| Self::new(entries.collect()))
+    }
+
+    fn new(entries: Vec<Fingerprint>) -> Self {
+        Self {
+            complete_from: Some(entries.first().map_or(0, |it| it.offset)),
+            entries,
+        }
+    }
+
+    /// Whether recovery may use the snapshot at `offset` without a scan.
+    pub(super) fn vouches_for(&self, offset: i64, contents: &[u8]) -> bool {
+        self.entries.contains(&Fingerprint::new(offset, contents))
+            || self.complete_from.is_some_and(|it| it < offset)
+                && Fingerprint::of(offset, contents).is_none()
     }
 
     /// The file with one more fingerprint.
     #[must_use]
     pub fn format_with(mut self, new: Fingerprint) -> Bytes {
-        self.0.retain(|it| it.offset != new.offset);
-        self.0.push(new);
+        self.entries.retain(|it| it.offset != new.offset);
+        self.entries.push(new);
         let mut out = alloc::vec![VERSION];
-        for it in &self.0[self.0.len().saturating_sub(ENTRIES_MAX)..] {
+        for it in &self.entries[self.entries.len().saturating_sub(ENTRIES_MAX)..] {
             out.put_i64(it.offset);
             out.put_u32(it.crc);
         }
@@ -92,7 +125,7 @@ impl Fingerprints {
                 _ => None,
             });
         let first = bases.min().unwrap_or(i64::MAX);
-        self.0.retain(|it| it.offset > first);
+        self.entries.retain(|it| it.offset > first);
         self
     }
 
@@ -100,7 +133,7 @@ impl Fingerprints {
     #[must_use]
     pub fn disproves(&self, file: FileName, contents: &[u8]) -> bool {
         let own = self
-            .0
+            .entries
             .iter()
             .find(|it| file == FileName::ProducerSnapshot(it.offset));
         own.is_some_and(|it| it.crc != crc32fast::hash(contents))
@@ -134,6 +167,24 @@ mod tests {
             let mut file = file.to_vec();
             file[at / 8] ^= 1 << (at % 8);
             assert_eq!(Fingerprints::parse(&file), None);
+        }
+    }
+
+    #[test]
+    fn absent_fingerprint_vouches_only_where_the_log_would_have_recorded_none() {
+        let file = Fingerprints::default().format_with(Fingerprint { offset: 5, crc: 3 });
+        for (file, offset, expected) in [
+            (&[][..], 4, true),
+            (&file[..], 4, false),
+            (&file[..], 6, true),
+            (&file[1..], 6, false),
+        ] {
+            let known = Fingerprints::parse(file).unwrap_or_default();
+            assert_eq!(
+                known.vouches_for(offset, &snapshot_with(offset - 1)),
+                expected
+            );
+            assert!(!known.vouches_for(offset, &snapshot_with(0)));
         }
     }
 

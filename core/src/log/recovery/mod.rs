@@ -27,10 +27,12 @@
 //! | `Gaps` | `ottla-missing-records` | `Inspect` |
 //! | `Inspect` | what [`inspect`] needs to check each segment's indexes | `Anchor` or `Snapshots` |
 //! | `Anchor` | the indexes of the segment that contains the recovery point | `Snapshots` |
-//! | `Snapshots` | producer snapshots, newest first, until one is valid | `Pass`, or `Inspect` for more |
+//! | `Snapshots` | producer snapshots, newest first, until one is valid | `Pass`, `Completion`, or `Inspect` for more |
+//! | `Completion` | the batches below a snapshot of unknown origin | `Pass`, or `Snapshots` if a batch disproves it |
 //! | `Pass` | segments to verify, index or replay | done, or `Snapshots` if a batch disproves a file |
 
 mod anchor;
+mod completion;
 mod directory;
 mod gaps;
 mod inspect;
@@ -51,13 +53,15 @@ use bytes::Bytes;
 
 use self::{
     anchor::{Anchor, AnchorSearch, AnchorStep},
+    completion::Completion,
     directory::{Directory, SwapScan},
     inspect::{Depth, Inspection},
     pass::Pass,
 };
 use super::{
-    Effect, FileName, Log, LogConfig, ProducerEntry, Producers, Segment, checkpoint, derived,
+    Effect, FileName, Log, LogConfig, ProducerEntry, Segment, checkpoint, derived,
     epochs::LeaderEpochs,
+    fingerprints::{Fingerprint, Fingerprints},
     missing::{Evidence, Gap},
     read::{Damage, Damaged},
     scan::Request,
@@ -218,6 +222,10 @@ pub struct Recovery {
     seeks_anchor: bool,
     /// Whether anything read so far shows that a transaction has ended in this log.
     has_transactions: bool,
+    /// Without them, no snapshot causes a scan.
+    fingerprints: Option<Fingerprints>,
+    scanned_snapshot: Option<Fingerprint>,
+    restored_producers: usize,
     pending_read: Option<Request>,
     phase: Phase,
     bytes_checked: u64,
@@ -261,6 +269,7 @@ enum Phase {
     Inspect(Box<Inspection>),
     Anchor(Box<AnchorSearch>),
     Snapshots,
+    Completion(Box<Completion>),
     Pass(Box<Pass>),
     Done,
 }
@@ -311,6 +320,9 @@ impl Recovery {
             high_watermark: -1,
             seeks_anchor: false,
             has_transactions: false,
+            fingerprints: None,
+            scanned_snapshot: None,
+            restored_producers: 0,
             pending_read: None,
             phase: Phase::Swaps(swaps),
             bytes_checked: 0,
@@ -357,6 +369,16 @@ impl Recovery {
         }
     }
 
+    /// Compares a producer snapshot with the log, unless `known` vouches for it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_fingerprints(self, known: Option<Fingerprints>) -> Self {
+        Self {
+            fingerprints: known,
+            ..self
+        }
+    }
+
     /// Continues with the bytes that the previous step requested.
     ///
     /// # Errors
@@ -380,6 +402,7 @@ impl Recovery {
                 Phase::Inspect(_) => self.inspect(read.take()),
                 Phase::Anchor(_) => self.anchor(read.take())?,
                 Phase::Snapshots => self.snapshots(read.take(), out)?,
+                Phase::Completion(_) => self.complete(read.take(), out),
                 Phase::Pass(_) => self.pass(read.take(), out)?,
                 Phase::Done => PhaseOutcome::Again,
             };
@@ -537,6 +560,7 @@ impl Recovery {
         });
         let below = first_rebuilt.or(self.directory.log_end).unwrap_or(i64::MAX);
         let newest = self.directory.newest_snapshot(below);
+        let contents = read.clone().unwrap_or_default();
         let (from, entries) = match (newest, read) {
             (None, _) => (None, Vec::new()),
             (Some((offset, len)), None) if len <= PRODUCER_SNAPSHOT_BYTES_MAX => {
@@ -546,13 +570,11 @@ impl Recovery {
                     PRODUCER_SNAPSHOT_BYTES_MAX,
                 )?));
             }
-            (Some((offset, _)), bytes) => match snapshot::parse(&bytes.unwrap_or_default()) {
+            (Some((offset, _)), _) => match snapshot::parse(&contents) {
                 Ok(entries) => (Some(offset), entries),
                 Err(_) => return Ok(self.discard_snapshot(offset, out)),
             },
         };
-        let expiration = self.config.producer_id_expiration;
-        let producers = Producers::from_snapshot(entries.iter().copied(), self.now, expiration);
         self.has_transactions |= entries.iter().any(|(_, it)| it.coordinator_epoch >= 0);
         if self.plan_inspection(from) {
             self.phase = Phase::Inspect(Box::default());
@@ -564,7 +586,7 @@ impl Recovery {
         if last_batches.any(|it| self.disproves_snapshot(it, from, &entries)) {
             return Ok(self.discard_snapshot(from, out));
         }
-        self.phase = Phase::Pass(Box::new(Pass::new(from, producers, entries)));
+        self.phase = self.after_snapshot(from, contents, entries);
         Ok(PhaseOutcome::Again)
     }
 
@@ -578,9 +600,13 @@ impl Recovery {
         if !(header.base_offset..=header.last_offset()).contains(&(offset - 1)) {
             return false;
         }
+        !derived::snapshot_matches((offset, entries), header, self.expired_before())
+    }
+
+    /// A snapshot may lack the producer of a batch with an earlier timestamp.
+    fn expired_before(&self) -> i64 {
         let expiration = i64::try_from(self.config.producer_id_expiration.as_millis());
-        let expired_before = self.now.0.saturating_sub(expiration.unwrap_or(i64::MAX));
-        !derived::snapshot_matches((offset, entries), header, expired_before)
+        self.now.0.saturating_sub(expiration.unwrap_or(i64::MAX))
     }
 
     /// Removes a snapshot, and continues with the previous one.

@@ -10,6 +10,7 @@ use crate::{
     log::{
         Append, AppendError, Appended, Effect, FileName, Log, LogConfig, Producers, Recovered,
         Recovery, RecoveryError, RecoveryInput, Request, Start, Step, TruncationStep,
+        fingerprints::Fingerprints,
         index::{self, Search, offset::OffsetEntry, run_search},
         read::{self, Trimmed},
         recovery::replay,
@@ -31,6 +32,9 @@ pub(super) struct Fixture {
     pub(super) accepts_lost_tail: bool,
     pub(super) high_watermark: i64,
     pub(super) truncation: Option<i64>,
+    pub(super) fingerprints: Option<Fingerprints>,
+    /// The effects of the last recovery.
+    pub(super) repairs: Vec<Effect>,
 }
 
 pub(super) fn small_config() -> LogConfig {
@@ -74,6 +78,8 @@ impl Fixture {
             accepts_lost_tail: false,
             high_watermark: -1,
             truncation: None,
+            fingerprints: None,
+            repairs: Vec::new(),
         }
     }
 
@@ -161,11 +167,13 @@ impl Fixture {
             seed: 7,
         })
         .before_truncation(self.truncation)
+        .with_fingerprints(self.fingerprints.clone())
         .with_high_watermark(self.high_watermark);
         if self.accepts_lost_tail {
             recovery = recovery.accept_lost_tail();
         }
         self.reads.clear();
+        self.repairs.clear();
         let mut read = None;
         loop {
             let mut out = Vec::new();
@@ -177,12 +185,19 @@ impl Fixture {
                 effects -= 1;
                 self.disk.perform(effect);
             }
+            self.repairs.append(&mut out);
             match step? {
                 Step::Read(request) => {
                     self.reads.push(request);
                     read = Some(self.disk.read(&request));
                 }
-                Step::Done(recovered) => return Ok(Some(*recovered)),
+                Step::Done(recovered) => {
+                    if let Some((new, _)) = recovery.scanned_snapshot() {
+                        let file = self.fingerprints.take().unwrap().format_with(new);
+                        self.fingerprints = Fingerprints::parse(&file);
+                    }
+                    return Ok(Some(*recovered));
+                }
             }
         }
     }

@@ -3,6 +3,7 @@
 mod anchors;
 mod audit;
 mod compaction;
+mod completion;
 mod derived;
 mod disk;
 mod durability;

@@ -102,6 +102,16 @@ pub(super) fn future(name: &TopicPartition, id: Uuid) -> Option<String> {
     (parse(&renamed) == DirKind::Future(name.clone())).then_some(renamed)
 }
 
+/// Creates a partition directory with the empty files that mark it as new.
+async fn create_dir<I: Io>(location: &effect_executor::LogLocation<I>) -> io::Result<()> {
+    let disk = location.io.disk();
+    disk.create_dir_all(&location.dir).await?;
+    if location.journal.is_guarded() {
+        super::journal::mark_released(disk, &location.dir).await?;
+    }
+    super::fingerprints::create(location).await
+}
+
 impl<I: Io> Shared<I> {
     /// Removes the traces of an earlier partition of this name, so that they are not mistaken for
     /// the new one's. The metadata log's directory is exempt, because formatting creates it.
@@ -193,10 +203,7 @@ impl<I: Io> Shared<I> {
             .map_err(failed)?;
         let created: io::Result<Log> = async {
             let disk = self.io.disk();
-            disk.create_dir_all(&location.dir).await?;
-            if location.journal.is_guarded() {
-                super::journal::mark_released(disk, &location.dir).await?;
-            }
+            create_dir(&location).await?;
             let metadata = checkpoint::format_partition_metadata(&topic_id.to_string());
             disk.replace(&location.path(FileName::PartitionMetadata), metadata)
                 .await?;

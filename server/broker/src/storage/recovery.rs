@@ -218,8 +218,8 @@ pub(super) async fn open<I: Io>(
         moving::ensure_marked_active(&location.io, &location.dir).await?;
     }
     let owner = Owner::new(&topic.id().unwrap_or_default().to_string(), name.partition);
-    let known = fingerprints::load(location, &files).await?;
     let mut log = loop {
+        let known = fingerprints::load(location, &files).await?;
         let recovery = Recovery::new(RecoveryInput {
             config: config.log.clone(),
             files,
@@ -281,7 +281,9 @@ async fn recover<I: Io>(
     known: &Fingerprints,
     log_state: CheckpointedState,
 ) -> Result<Log, RecoverError> {
+    // The metadata log has no producers.
     let mut recovery = recovery
+        .with_fingerprints((!location.is_metadata).then(|| known.clone()))
         .with_high_watermark(log_state.high_watermark)
         .before_truncation(log_state.cut_to);
     if location.is_in_cluster && !location.is_metadata {
@@ -289,10 +291,16 @@ async fn recover<I: Io>(
         recovery = recovery.accept_lost_tail();
     }
     let (mut effects, mut read) = (Vec::new(), None);
+    let mut is_scan_whole = true;
     let recovered = loop {
         let step = recovery.step(read.take(), &mut effects);
         perform_all(location, &mut effects).await?;
         match step? {
+            Step::Read(request) if recovery.is_scanning_for_producers() => {
+                let bytes = read_file(location, request).await;
+                is_scan_whole &= bytes.is_ok();
+                read = Some(bytes.unwrap_or_default());
+            }
             Step::Read(request) => {
                 let (file, mut bytes) = (request.file, read_file(location, request).await?);
                 if known.disproves(file, &bytes) {
@@ -305,6 +313,14 @@ async fn recover<I: Io>(
             Step::Done(recovered) => break *recovered,
         }
     };
+    if let Some((new, producers)) = recovery.scanned_snapshot() {
+        if producers > 0 {
+            tracing::warn!(partition = %name, producers, "restored producers that a snapshot lacked");
+        }
+        if is_scan_whole {
+            Box::pin(fingerprints::add(location, new)).await;
+        }
+    }
     report(name, location, &recovered, log_state);
     Ok(recovered.log)
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use ottla_core::{
     limits::{MOVE_ASSIGNMENT_TIMEOUT, PARTITION_REOPEN_DELAY_MAX, PARTITION_REOPEN_DELAY_MIN},
     log::{
@@ -23,6 +23,7 @@ use crate::storage::{
     Shared,
     directory::{random_uuid, remove_if_exists},
     effect_executor::LogLocation,
+    fingerprints,
     hosted_partition::HostedPartition,
     partition_dirs, recovery,
 };
@@ -272,7 +273,9 @@ impl<I: Io> Mover<I> {
             let len = u64::MAX;
             self.copy_chunk(dir, CopyChunk { file, at, len }, true)
         });
-        for copied in join_all(copies).await {
+        let (copies, known) = join(join_all(copies), fingerprints::copy(from, &listed, dir)).await;
+        known?;
+        for copied in copies {
             copied?;
         }
         Ok(from.io.disk().sync_dir(dir).await?)

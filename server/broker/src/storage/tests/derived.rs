@@ -93,7 +93,12 @@ fn high_watermark_in_a_cluster_is_checkpointed_at_its_own_interval() {
 
 #[test]
 fn empty_producer_snapshot_of_another_log_lets_no_retry_be_stored_twice() {
-    run(|io, dir| async move {
+    retry_after_foreign_snapshot(true);
+    retry_after_foreign_snapshot(false);
+}
+
+fn retry_after_foreign_snapshot(has_fingerprints: bool) {
+    run(move |io, dir| async move {
         let mut builder = BatchBuilder::new().producer(7, 0, 0);
         builder
             .push(io.now().wall.0, None, Some("a".as_bytes()))
@@ -109,6 +114,10 @@ fn empty_producer_snapshot_of_another_log_lets_no_retry_be_stored_twice() {
         let path = dir.join("data/orders-0/00000000000000000002.snapshot");
         let empty = ottla_core::log::snapshot::format(std::iter::empty());
         io.disk().replace(&path, empty).await.unwrap();
+        if !has_fingerprints {
+            let path = path.with_file_name("ottla-producers");
+            io.disk().remove_file(&path).await.unwrap();
+        }
         let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
         let partition = storage.get(&name()).unwrap();
         storage.set_leader(&name(), 1);

@@ -74,6 +74,7 @@ fn partition_moved_during_writes_keeps_all_records_after_a_kill() {
         assert_eq!(partition.delete_records(4).await, Ok(4));
         assert_eq!(dirs_in(&io, &to).await, ["orders-0"]);
         assert!(!from.join("orders-0").exists());
+        assert!(to.join("orders-0/ottla-producers").exists());
         drop(partition);
         abandon(&io, storage).await;
         let storage = Storage::open(io.clone(), settings).await.unwrap();
