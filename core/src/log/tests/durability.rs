@@ -255,3 +255,32 @@ fn read_stops_at_offsets_that_belong_to_the_next_segment() {
     };
     assert_eq!(next_offset, plan.bound);
 }
+
+#[test]
+fn recovery_extends_no_sealed_segment_even_briefly() {
+    let mut fixture = filled(3);
+    let log = fixture.recover(0, 0, false).unwrap().log;
+    let extended = fixture.repairs.iter().filter_map(|it| match it {
+        Effect::Recut {
+            file: file @ FileName::Log(_),
+            ..
+        } => Some(*file),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(extended), [log.active_file()]);
+}
+
+#[test]
+fn leader_epoch_checkpoint_survives_a_power_loss_once_it_is_written() {
+    let mut fixture = filled(1);
+    for epoch in 0..8 {
+        fixture
+            .append(TestBatch::default(), epoch, Origin::Client)
+            .unwrap();
+        fixture.write();
+        let (mut disk, mut random) = (fixture.disk.clone(), SplitMix(epoch as u64));
+        disk.lose_power(|n| random.next_u64() as usize % n);
+        let expected = crate::log::checkpoint::format_epochs(fixture.log.epochs().entries());
+        assert_eq!(disk.bytes("leader-epoch-checkpoint"), expected, "{epoch}");
+    }
+}
