@@ -2,9 +2,11 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails if its setup fails")]
 
+mod loopback;
+
 use std::{
     io::{self, ErrorKind},
-    net::{Ipv4Addr, SocketAddr},
+    net::SocketAddr,
     path::Path,
     sync::Arc,
     time::Duration,
@@ -41,7 +43,7 @@ fn conform(backend: impl Fn(real::RealIo) -> HostIo) {
         real::run(|io| async move {
             let io = backend(io);
             io.disk().create_dir_all(&folder).await.unwrap();
-            let (peer, address) = (io.clone(), Ipv4Addr::LOCALHOST.into());
+            let (peer, address) = (io.clone(), loopback::unique_address());
             case(TestEnv {
                 io,
                 peer,

@@ -2,7 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails if its setup fails")]
 
-use std::{future::Future, net::Ipv4Addr};
+mod loopback;
+
+use std::future::Future;
 
 use bytes::Bytes;
 use ottla_io::{
@@ -25,7 +27,7 @@ where
             peer: io.clone(),
             io,
             folder: dir.path().to_owned(),
-            address: Ipv4Addr::LOCALHOST.into(),
+            address: loopback::unique_address(),
         })
     })
     .unwrap();

@@ -1,8 +1,11 @@
 //! Runs the conformance suite on the real backend, and tests behaviour specific to that backend.
+//! No test here may start a process: see `record_lock.rs`.
 
 #![expect(clippy::unwrap_used, reason = "a test fails if its setup fails")]
 
-use std::{future::Future, net::Ipv4Addr};
+mod loopback;
+
+use std::future::Future;
 
 use ottla_io::{
     Io,
@@ -30,7 +33,7 @@ where
             peer: io.clone(),
             io,
             folder: dir.path().to_owned(),
-            address: Ipv4Addr::LOCALHOST.into(),
+            address: loopback::unique_address(),
         })
     })
     .unwrap();
@@ -51,26 +54,6 @@ mod direct_io {
     }
 
     ottla_io::conformance_suite!(run);
-}
-
-#[test]
-fn lock_conflicts_with_a_record_lock_of_another_process() {
-    run(|env: TestEnv<RealIo>| async move {
-        use std::os::unix::process::CommandExt;
-
-        use ottla_io::Disk;
-        use rustix::fs::{FlockOperation, fcntl_lock};
-
-        let path = env.folder.join(".lock");
-        let _held = env.io.disk().lock(&path).await.unwrap();
-        // Java's `FileChannel.tryLock` takes a record lock. The child tries one before it executes.
-        let file = std::fs::File::options().write(true).open(&path).unwrap();
-        let lock = move || Ok(fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive)?);
-        let mut child = std::process::Command::new("true");
-        // SAFETY: the closure makes one system call and does not allocate.
-        let error = unsafe { child.pre_exec(lock) }.status().unwrap_err();
-        assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
-    });
 }
 
 #[test]
