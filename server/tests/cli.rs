@@ -430,10 +430,10 @@ fn errors_are_one_line_with_an_optional_hint() {
 
 #[test]
 fn every_command_reports_a_refused_connection_with_a_hint() {
-    // A port that was just released has no listener.
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = free.local_addr().unwrap().to_string();
-    drop(free);
+    // A bound socket that does not listen refuses connections, and keeps other tests off its port.
+    let reserved = tokio::net::TcpSocket::new_v4().unwrap();
+    reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = reserved.local_addr().unwrap().to_string();
     for command in ["topic list", "consume t", "produce t", "group list"] {
         let output = Command::new(OTTLA)
             .args(command.split(' '))

@@ -4,12 +4,16 @@
 use std::{
     fmt, fs,
     io::{self, Read, Write},
-    net::{TcpListener, TcpStream},
+    net::{SocketAddr, TcpStream},
+    ops::Range,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     rc::Rc,
+    sync::atomic::{AtomicUsize, Ordering},
     time::{Duration, Instant},
 };
+
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 
 use crate::{
     host::Host,
@@ -19,6 +23,10 @@ use crate::{
 
 /// Start-up timeout. It allows for loading ten thousand partitions on a busy two-core machine.
 const START_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// The ports for brokers. They are below those of the interop suites, and below the ephemeral
+/// range, where another socket could take one before its broker starts or restarts.
+const PORTS: Range<u16> = 10_000..12_000;
 
 /// The cluster ID used to format log directories.
 const CLUSTER_ID: &str = "MkU3OEVBNTcwNTJENDM2Qk";
@@ -405,10 +413,24 @@ fn fresh_data_dir(paths: &InteropPaths, name: &str) -> io::Result<PathBuf> {
     Ok(data)
 }
 
-/// Returns a loopback address with a free port.
+/// Returns a loopback address with a free port. Successive calls return different ports.
 pub(crate) fn address() -> io::Result<String> {
-    let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-    Ok(format!("127.0.0.1:{port}"))
+    static NEXT: AtomicUsize = AtomicUsize::new(0);
+    // Concurrent runs start at different ports.
+    let base = std::process::id() as usize * 37;
+    for _ in PORTS {
+        let index = (base + NEXT.fetch_add(1, Ordering::Relaxed)) % PORTS.len();
+        let address = SocketAddr::from(([127, 0, 0, 1], PORTS.start + index as u16));
+        // The probe must not listen. A process that another thread is spawning may briefly hold a
+        // copy of it, and a listening copy would make the broker's bind fail.
+        let flags = SocketFlags::CLOEXEC;
+        let probe = net::socket_with(AddressFamily::INET, SocketType::STREAM, flags, None)?;
+        sockopt::set_socket_reuseaddr(&probe, true)?;
+        if net::bind(&probe, &address).is_ok() {
+            return Ok(address.to_string());
+        }
+    }
+    Err(io::Error::other(format!("no free port in {PORTS:?}")))
 }
 
 /// Whether the broker responds to ApiVersions. The port may be open long before requests are

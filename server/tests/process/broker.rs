@@ -3,11 +3,12 @@
 use std::{
     env, fs,
     io::{BufRead, BufReader, Read},
-    net::TcpListener,
     path::{Path, PathBuf},
     process::{Child, ChildStdout, Command, ExitStatus, Stdio},
     sync::atomic::{AtomicU16, Ordering},
 };
+
+use tokio::net::TcpSocket;
 
 /// A broker process, which is killed on drop.
 pub(crate) struct Process {
@@ -30,7 +31,11 @@ pub(crate) fn free_port() -> u16 {
     let base = u16::try_from(std::process::id() % 997).unwrap() * 10;
     loop {
         let port = 21_700 + (base + NEXT.fetch_add(1, Ordering::Relaxed)) % 10_000;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+        // The probe must not listen. A process that another thread is spawning may briefly hold a
+        // copy of it, and a listening copy would make the next bind fail.
+        let probe = TcpSocket::new_v4().unwrap();
+        probe.set_reuseaddr(true).unwrap();
+        if probe.bind(([127, 0, 0, 1], port).into()).is_ok() {
             return port;
         }
     }

@@ -13,8 +13,8 @@ use ottla_io::{
 use ottla_wire::{
     ErrorCode, Uuid,
     messages::{
-        AddRaftVoterRequest, DescribeQuorumRequest, FetchRequest, FindCoordinatorRequest,
-        MetadataRequest, RemoveRaftVoterRequest, UpdateFeaturesRequest,
+        AddRaftVoterRequest, ApiVersionsRequest, DescribeQuorumRequest, FetchRequest,
+        FindCoordinatorRequest, MetadataRequest, RemoveRaftVoterRequest, UpdateFeaturesRequest,
         add_raft_voter_request::Listener,
         describe_quorum_request::{PartitionData, TopicData},
         fetch_request::{FetchPartition, FetchTopic, ReplicaState},
@@ -74,6 +74,11 @@ pub(crate) fn start(dir: &Path, all: &[Ports], index: usize) -> Process {
     let settings: Vec<&str> = settings.iter().map(String::as_str).collect();
     let data = dir.join(format!("node{}", index + 1));
     Process::start(&data, all[index].clients, &settings)
+}
+
+/// A broker prints its `listening` line before it registers, but responds only once it is unfenced.
+pub(crate) fn wait_until_unfenced(broker: &Process) {
+    Raw::connect(broker.port).call(0, &ApiVersionsRequest::default());
 }
 
 #[test]
@@ -140,6 +145,7 @@ async fn kill_in_turn(
         .iter()
         .map(|p| format!("127.0.0.1:{}", p.clients))
         .collect();
+    nodes.iter().flatten().for_each(wait_until_unfenced);
     let mut load = Load::start(io, addresses.join(","), 3).await;
     let admin = Admin::new(io.clone(), &addresses).unwrap();
     for _ in 0..kills {
@@ -215,6 +221,7 @@ fn removed_replica_returns_a_leader_hint_after_reassignment() {
     let nodes: Vec<Process> = (0..NODES)
         .map(|index| start(dir.path(), &all, index))
         .collect();
+    nodes.iter().for_each(wait_until_unfenced);
     real::run(|io| async move {
         let bootstrap = format!("127.0.0.1:{}", all[0].clients);
         let admin = Admin::new(io.clone(), [&bootstrap]).unwrap();

@@ -16,6 +16,8 @@ impl Hosts {
             self.configure(host, roles, &[&self.static_voters(1), more]);
         }
         let nodes = [1, 2, 3].map(|host| self.start(host));
+        // Broker 3 may register first.
+        self.wait_until_healthy(2);
         self.create("t", 3);
         nodes
     }

@@ -211,6 +211,7 @@ fn node_with_corrupt_metadata_log_exits_with_the_offset_and_the_cluster_continue
     let mut nodes: Vec<Process> = (0..NODES)
         .map(|index| cluster::start(dir.path(), &all, index))
         .collect();
+    nodes.iter().for_each(cluster::wait_until_unfenced);
     create_with_retries(nodes[0].address(), "all-hold-it", 3);
     let corrupted = nodes.pop().unwrap();
     let data = corrupted.data.clone();

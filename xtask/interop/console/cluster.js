@@ -11,7 +11,8 @@ process.on('exit', () => children.forEach((child) => child.kill('SIGKILL')))
 for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1))
 
 // The ports are below the ephemeral range, so that no outgoing connection takes one first.
-let nextPort = 12000 + (process.pid % 800) * 10
+// The suites that may run concurrently use ports below 16100 or from 19000.
+let nextPort = 16100 + (process.pid % 280) * 10
 async function freePort() {
   for (;;) {
     const server = net.createServer().listen(nextPort++, '127.0.0.1')

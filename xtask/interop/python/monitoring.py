@@ -133,11 +133,12 @@ def killed_node_causes_fencing_an_election_and_an_isr_change() -> None:
     wait_for_values({"max(ottla_brokers_fenced)": 1, "max(ottla_partitions_offline)": 1, "sum(ottla_leader_elections_total)": 1,
                      "sum(ottla_isr_shrinks_total)": 2, "sum(ottla_unclean_leader_elections_total)": 0,
                      "sum(ottla_group_lag_stale_partitions)": 1, 'ottla_group_lag_records{topic="orders"}': 7})
-    assert [fields["broker_id"] for fields in events("fenced a broker")] == [3]
+    # The metrics may come from a node that applied the change before the other did.
+    wait_for(lambda: [fields["broker_id"] for fields in events("fenced a broker")], [3])
     elected = {"partition": "replicated-0", "leader": 1, "previous_leader": 3, "leader_epoch": 1, "isr": "[1,2]", "previous_isr": "[3,1,2]"}
-    assert events("elected a partition leader") == [elected], events("elected a partition leader")
-    assert [fields["partition"] for fields in events("a partition has no leader")] == ["orders-1"]
-    expect(r"INFO \S+ shrank the ISR partition=replicated-1 leader=2 leader_epoch=0 isr=\[2,1\] previous_isr=\[2,1,3\]\n", NODES[2].log())
+    wait_for(lambda: events("elected a partition leader"), [elected])
+    wait_for(lambda: [fields["partition"] for fields in events("a partition has no leader")], ["orders-1"])
+    eventually(lambda: expect(r"INFO \S+ shrank the ISR partition=replicated-1 leader=2 leader_epoch=0 isr=\[2,1\] previous_isr=\[2,1,3\]\n", NODES[2].log()))
 
 
 def java_and_librdkafka_clients_push_their_metrics() -> None:
