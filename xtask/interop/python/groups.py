@@ -7,6 +7,7 @@ import json
 import pathlib
 import re
 import shutil
+import signal
 import sys
 import time
 
@@ -150,9 +151,25 @@ def compact_offsets():
     eventually(roll_and_attempt)
 
 
-def replace_brokers(start):
-    for node in (SECOND, FIRST):
+def stop_last_broker(node: Node) -> None:
+    """Pauses the librdkafka members while the broker shuts down.
+
+    Once the last broker is fenced, its Metadata responses list no brokers, in Kafka and in Ottla. librdkafka 2.16 then
+    discards all its broker handles, and sometimes never bootstraps again. The member keeps its partitions, but sends no
+    heartbeats. See https://github.com/confluentinc/librdkafka/issues/5301."""
+    members = [it for it in PROCESSES if PROGRAMS["librdkafka"][-1] in it.args]
+    for member in members:
+        member.send_signal(signal.SIGSTOP)
+    try:
         node.stop()
+    finally:
+        for member in members:
+            member.send_signal(signal.SIGCONT)
+
+
+def replace_brokers(start):
+    SECOND.stop()
+    stop_last_broker(FIRST)
     for node in (FIRST, SECOND):
         start(node)
     wait_for_brokers(ADDRESS, 2)
