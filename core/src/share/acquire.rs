@@ -240,9 +240,14 @@ impl SharePartition {
 /// Records that have failed half of their deliveries go alone, in ever smaller parts, and singly in
 /// the last attempt. A record that crashes its consumer then takes no neighbour with it.
 fn suspect_share(deliveries: i16, limit: i16, length: i64) -> Option<i64> {
-    let threshold = (limit / 2 + limit % 2).max(1);
+    let threshold = suspect_threshold(limit);
     (deliveries >= threshold).then(|| match deliveries + 1 == limit {
         true => 1,
         false => (length >> (deliveries - threshold + 1).min(62)).max(1),
     })
+}
+
+/// The failed deliveries that make a record suspect.
+pub(super) fn suspect_threshold(limit: i16) -> i16 {
+    (limit / 2 + limit % 2).max(1)
 }

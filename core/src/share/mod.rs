@@ -15,6 +15,7 @@ mod acquire;
 #[doc(hidden)]
 pub mod leader;
 mod partition;
+mod pauses;
 mod ranges;
 mod records;
 mod sessions;
@@ -26,6 +27,7 @@ mod tests;
 pub use self::{
     acquire::{Acquired, FetchBudget, FetchLimits, ReadBatch, deliverable_batches},
     partition::{Acknowledgement, SharePartition},
+    pauses::Pauses,
     sessions::{SessionKey, Sessions},
     shard::{Event, Operation, Prune, ShardConfig, StateShard},
     state::{RecordState, ShareKey, StateBatch, StoredState},

@@ -18,7 +18,9 @@ use core::ops::Range;
 
 use ottla_wire::{ErrorCode, Str};
 
-use super::{RecordState, ShareConfig, StateBatch, StoredState, ranges::Ranges};
+use super::{
+    RecordState, ShareConfig, StateBatch, StoredState, acquire::suspect_threshold, ranges::Ranges,
+};
 use crate::{marks, time::Instant};
 
 const GAP: i8 = 0;
@@ -137,6 +139,8 @@ pub struct SharePartition {
     pub(super) next_expiry: Option<Instant>,
     /// See [`Self::take_exhausted`].
     exhausted: Option<(Range<i64>, i64)>,
+    /// See [`Self::take_lost`].
+    lost: Option<i16>,
 }
 
 impl SharePartition {
@@ -185,6 +189,7 @@ impl SharePartition {
             first_version: is_new.into(),
             next_expiry: None,
             exhausted: None,
+            lost: None,
         };
         partition.advance();
         partition
@@ -277,10 +282,40 @@ impl SharePartition {
     /// Releases everything that a member holds. The deliveries still count.
     pub fn release_member(&mut self, member: &str) {
         let config = self.config;
+        self.note_lost(|it| it.is_held_by(member));
         self.change(self.window.clone(), |it| {
             it.is_held_by(member).then(|| it.released(&config))
         });
         self.advance();
+    }
+
+    fn note_lost(&mut self, is_lost: impl Fn(&Delivery) -> bool) {
+        let limit = self.config.delivery_limit;
+        // Pauses start before the last delivery of whole batches, which clears most good records.
+        let repeated = suspect_threshold(limit) - 1..limit;
+        let lost = self
+            .records
+            .iter()
+            .filter(|(_, it)| is_lost(it) && repeated.contains(&it.count));
+        self.lost = self.lost.max(lost.map(|(_, it)| it.count).max());
+    }
+
+    /// The highest delivery count of the repeatedly failed records whose session or lock has ended
+    /// since the last call. The driver passes it to [`Pauses`](super::Pauses).
+    #[doc(hidden)]
+    pub fn take_lost(&mut self) -> Option<i16> {
+        self.lost.take()
+    }
+
+    /// Whether a member holds a suspect record. It must then get no records of any partition, or
+    /// one that prefetches would lose them in the same crash.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_suspect_of(&self, member: &str) -> bool {
+        let threshold = suspect_threshold(self.config.delivery_limit);
+        self.records
+            .iter()
+            .any(|(_, it)| it.count > threshold && it.is_held_by(member))
     }
 
     /// When the driver must call [`Self::expire_locks`].
@@ -294,6 +329,7 @@ impl SharePartition {
         let (config, expiry) = (self.config, |it: &Delivery| {
             it.lock.as_ref().map(|(_, until)| *until)
         });
+        self.note_lost(|it| expiry(it).is_some_and(|until| until <= now));
         self.change(self.window.clone(), |it| {
             expiry(it).filter(|until| *until <= now).map(|_| {
                 marks::SHARE_LOCK_EXPIRED.reach();

@@ -471,3 +471,99 @@ proptest! {
         prop_assert_eq!(accepted, 3 * (0..LOG_END).filter(|it| exists(*it)).count() - 1);
     }
 }
+
+/// A member that prefetches from two partitions on each broker, twice a second. It crashes while
+/// it holds `poison`. Returns the number of accepted records and the deliveries of `poison`.
+fn consume_with_crashes(
+    config: ShareConfig,
+    ranks: &[u32],
+    poison: (usize, i64),
+    limits: FetchLimits,
+) -> (usize, i16) {
+    let mut partitions = vec![SharePartition::new(config, &stored(0), 0, 0); 2 * ranks.len()];
+    let key = |index| ShareKey {
+        group: "g".into(),
+        topic_id: Uuid::ONE,
+        partition: index as i32,
+    };
+    let (mut pauses, mut now) = (Pauses::default(), Instant(0));
+    let (mut accepted, mut crashes) = (0, 0);
+    for _ in 0..400 {
+        let mut held = Vec::new();
+        for index in (0..partitions.len()).chain(0..partitions.len()) {
+            let local = &partitions[index / 2 * 2..][..2];
+            if !local.iter().any(|it| it.has_suspect_of("a"))
+                && pauses
+                    .on_fetch(now, &key(index), ranks[index / 2])
+                    .is_none()
+            {
+                let fetched = fetch(
+                    &mut partitions[index],
+                    now,
+                    "a",
+                    (limits.records, limits.is_strict),
+                );
+                held.extend(fetched.into_iter().map(|it| (index, it.0)));
+            }
+        }
+        now = now.after(Duration::from_millis(500));
+        if held
+            .iter()
+            .any(|it| it.0 == poison.0 && it.1.contains(&poison.1))
+        {
+            crashes += 1;
+            now = now.after(config.lock_duration);
+            for (index, partition) in partitions.iter_mut().enumerate() {
+                match poison.1 % 2 {
+                    0 => partition.release_member("a"),
+                    _ => partition.expire_locks(now),
+                }
+                if let Some(deliveries) = partition.take_lost() {
+                    pauses.on_lost(&key(index), deliveries);
+                }
+            }
+            continue;
+        }
+        for (index, offsets) in held {
+            acknowledge(&mut partitions[index], "a", &offsets, ACCEPT).unwrap();
+            accepted += offsets.count();
+        }
+    }
+    (accepted, crashes)
+}
+
+proptest! {
+    #[test]
+    fn record_that_crashes_a_prefetching_member_of_several_brokers_is_archived_alone(
+        poison in (0..6_usize, prop_oneof![0..2_i64, 0..16_i64]),
+        delivery_limit in 4..8_i16,
+        first_rank in 0..20_u32,
+        records in 1..30_i64,
+        is_strict in any::<bool>(),
+    ) {
+        let config = ShareConfig { delivery_limit, ..CONFIG };
+        let limits = FetchLimits { records, is_strict, batch_size: 100 };
+        let ranks = [0, 1, 2].map(|it| first_rank + it);
+        let good = 6 * (0..LOG_END).filter(|it| exists(*it)).count() - 1;
+        prop_assert_eq!(consume_with_crashes(config, &ranks, poison, limits), (good, delivery_limit));
+    }
+}
+
+#[test]
+fn neither_a_first_crash_nor_a_release_pauses_a_partition() {
+    let mut partition = SharePartition::new(CONFIG, &stored(0), 0, 0);
+    for (crashes, lost) in [
+        (true, None),
+        (true, Some(2)),
+        (false, None),
+        (true, Some(4)),
+        (true, None),
+    ] {
+        fetch(&mut partition, Instant(0), "a", (1, true));
+        match crashes {
+            true => partition.release_member("a"),
+            false => acknowledge(&mut partition, "a", &(0..1), RELEASE).unwrap(),
+        }
+        assert_eq!(partition.take_lost(), lost);
+    }
+}

@@ -14,6 +14,7 @@ use futures_util::{
 use ottla_core::{
     partition::{FetchQuery, Isolation, QueryError},
     share::{Acquired, FetchBudget, FetchLimits, SessionKey, ShareKey, deliverable_batches},
+    time::Instant,
 };
 use ottla_io::Io;
 use ottla_wire::{
@@ -34,6 +35,8 @@ pub(crate) struct ShareFetch<'a, I: Io> {
     pub(crate) limits: FetchLimits,
     pub(crate) min_bytes: usize,
     pub(crate) max_wait: Duration,
+    /// This broker's position among the cluster's brokers.
+    pub(crate) rank: u32,
 }
 
 /// The batches that hold the acquired records of one partition.
@@ -59,6 +62,12 @@ impl<I: Io> Shares<I> {
     /// passed.
     pub(crate) async fn await_records(self: &Arc<Self>, fetch: &ShareFetch<'_, I>) {
         let waiting = async {
+            while let Some(hosted) = self.with_suspect(fetch) {
+                let mut progress = hosted.progress.subscribe();
+                if hosted.has_suspect_of(&fetch.session.1) {
+                    let _ = progress.changed().await;
+                }
+            }
             loop {
                 let (mut bytes, mut events) = (0, Vec::<BoxFuture<'_, ()>>::new());
                 for (key, handle) in fetch.partitions {
@@ -67,6 +76,10 @@ impl<I: Io> Shares<I> {
                     };
                     let mut progress = hosted.progress.subscribe();
                     events.push(async move { drop(progress.changed().await) }.boxed());
+                    if let Some(until) = self.paused_until(&hosted, fetch) {
+                        events.push(self.io.sleep_until(until).boxed());
+                        continue;
+                    }
                     match hosted.plan(fetch.min_bytes) {
                         Ok(None) => {}
                         Ok(Some((offset, isolation, plan))) => {
@@ -95,6 +108,30 @@ impl<I: Io> Shares<I> {
         self.io.timeout(fetch.max_wait, waiting).await;
     }
 
+    /// A partition of which the member holds a suspect record.
+    fn with_suspect(&self, fetch: &ShareFetch<'_, I>) -> Option<Arc<Hosted<I>>> {
+        let state = self.state();
+        let mut loaded = fetch
+            .partitions
+            .iter()
+            .filter_map(|(key, _)| state.partitions.get(key));
+        loaded
+            .find(|it| it.has_suspect_of(&fetch.session.1))
+            .cloned()
+    }
+
+    fn paused_until(&self, hosted: &Hosted<I>, fetch: &ShareFetch<'_, I>) -> Option<Instant> {
+        let mut state = self.state();
+        // The last fetch of the crashed member must not start the pause.
+        if !state.sessions.contains(fetch.session) {
+            return None;
+        }
+        hosted.report_lost(&mut state);
+        state
+            .pauses
+            .on_fetch(self.io.now().monotonic, &hosted.key, fetch.rank)
+    }
+
     fn hosted(
         self: &Arc<Self>,
         key: &ShareKey,
@@ -116,10 +153,13 @@ impl<I: Io> Shares<I> {
         mut max_bytes: usize,
     ) -> Vec<Result<Fetched, FetchError>> {
         let mut budget = FetchBudget::new(fetch.limits);
+        let holds_suspect = self.with_suspect(fetch).is_some();
+        let may_acquire =
+            |hosted: &Hosted<I>| self.paused_until(hosted, fetch).is_none() && !holds_suspect;
         let mut results = Vec::with_capacity(fetch.partitions.len());
         for (key, handle) in fetch.partitions {
             let result = match self.hosted(key, handle) {
-                Ok(hosted) if budget.records() > 0 && max_bytes > 0 => {
+                Ok(hosted) if may_acquire(&hosted) && budget.records() > 0 && max_bytes > 0 => {
                     self.acquire_from(&hosted, fetch.session, &mut budget, max_bytes)
                         .await
                 }

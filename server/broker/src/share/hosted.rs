@@ -147,6 +147,7 @@ impl<I: Io> Hosted<I> {
         let (key, config) = (&self.key, shares.config(&self.key.group));
         let is_leader = self.handle.is_leader_in_epoch(self.leader_epoch);
         let mut state = shares.state();
+        self.report_lost(&mut state);
         let partition = (key.topic_id, key.partition);
         let input = Input::Checked {
             is_leader,
@@ -159,6 +160,16 @@ impl<I: Io> Hosted<I> {
             self.unregister(&mut state);
         }
         action
+    }
+
+    pub(super) fn report_lost(&self, state: &mut State<I>) {
+        if let Ok(Some(Some(deliveries))) = self.update(SharePartition::take_lost) {
+            state.pauses.on_lost(&self.key, deliveries);
+        }
+    }
+
+    pub(super) fn has_suspect_of(&self, member: &str) -> bool {
+        self.update(|it| it.has_suspect_of(member)) == Ok(Some(true))
     }
 
     fn log_exhausted(&self) {

@@ -15,7 +15,7 @@ use std::{
 
 use ottla_core::{
     config::Value,
-    share::{SessionKey, Sessions, ShareConfig, ShareKey},
+    share::{Pauses, SessionKey, Sessions, ShareConfig, ShareKey},
 };
 use ottla_io::Io;
 use ottla_wire::{Str, Uuid};
@@ -51,6 +51,7 @@ pub(crate) struct Shares<I: Io> {
 
 struct State<I: Io> {
     sessions: Sessions,
+    pauses: Pauses,
     partitions: BTreeMap<ShareKey, Arc<Hosted<I>>>,
 }
 
@@ -75,6 +76,7 @@ impl<I: Io> Shares<I> {
             counters: ShareCounters::default(),
             state: Mutex::new(State {
                 sessions: Sessions::new(capacity),
+                pauses: Pauses::default(),
                 partitions: BTreeMap::new(),
             }),
         })

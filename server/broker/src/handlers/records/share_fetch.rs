@@ -86,6 +86,14 @@ fn max_wait(request: &ShareFetchRequest) -> Duration {
     Duration::from_millis(request.max_wait_ms.try_into().unwrap_or(0))
 }
 
+fn rank<I: Io>(broker: &Broker<I>) -> u32 {
+    let image = broker.metadata.cache.image();
+    let lower = image
+        .brokers()
+        .take_while(|it| it.id < broker.settings.node_id);
+    lower.count() as u32
+}
+
 fn invalid(message: &'static str) -> Failure {
     (ErrorCode::InvalidRequest, Str::from_static(message))
 }
@@ -364,6 +372,7 @@ async fn read<I: Io>(
     while !is_done {
         let min_bytes = max_bytes.min(request.min_bytes.try_into().unwrap_or(0));
         let fetch = ShareFetch {
+            rank: rank(broker),
             session,
             partitions: &partitions,
             limits,
