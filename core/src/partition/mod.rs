@@ -51,7 +51,7 @@ use isr::Isr;
 pub use isr::{IsrAnswer, IsrChange};
 pub use query::{FetchQuery, Fetched};
 pub use remote::{RemoteInput, RemoteTask};
-pub use transactional::TransactionInput;
+pub use transactional::{MarkerHistory, TransactionInput};
 pub use types::{
     Acks, AppendError, AppendOptions, Appended, EffectId, EpochEnd, Isolation, ListedOffset,
     OffsetSpec, Offsets, ProducerView, Producers, QueryError, Ticket,

@@ -11,9 +11,10 @@ use super::{
 };
 use crate::{
     batch::{BatchHeader, Batches},
+    limits::{PRODUCERS_EVICTED_AT_ONCE, PRODUCERS_PER_PARTITION_MAX},
     log::{self, ProducerError},
     marks,
-    time::Now,
+    time::{Duration, Now},
 };
 
 /// The most producers whose rejected first batch a partition remembers.
@@ -65,17 +66,36 @@ pub(super) struct Verifications {
     rejected: BTreeMap<ProducerIdAndEpoch, i32>,
 }
 
+/// What a leader's log says about the markers of one producer epoch.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct MarkerHistory {
+    pub leader_epoch: i32,
+    /// Whether the log may have such a marker.
+    pub has_marker: bool,
+    /// `has_marker` omits markers of at least this age.
+    pub expiration: Duration,
+}
+
 impl Partition {
-    /// On the leader: its epoch, and whether the log may have a marker of the producer's epoch.
+    /// `None` on a follower.
     #[doc(hidden)]
     #[must_use]
-    pub fn marker_history(&self, producer: ProducerIdAndEpoch) -> Option<(i32, bool)> {
-        let entry = self.log.producers().get(producer.id);
-        let has_marker = entry
+    pub fn marker_history(&self, producer: ProducerIdAndEpoch) -> Option<MarkerHistory> {
+        let producers = self.log.producers();
+        let has_marker = producers
+            .get(producer.id)
             .is_some_and(|it| it.producer_epoch == producer.epoch && it.coordinator_epoch >= 0);
-        self.replication
-            .is_leader()
-            .then(|| (self.replication.epoch(), has_marker))
+        let may_have_evicted =
+            producers.iter().len() > PRODUCERS_PER_PARTITION_MAX - PRODUCERS_EVICTED_AT_ONCE;
+        self.replication.is_leader().then(|| MarkerHistory {
+            leader_epoch: self.replication.epoch(),
+            has_marker,
+            expiration: match may_have_evicted {
+                true => Duration::ZERO,
+                false => self.config.log.producer_id_expiration,
+            },
+        })
     }
 
     pub(super) fn on_transaction_input(

@@ -12,8 +12,10 @@
 //! | only commits | another | any |
 //! | an abort | any | one from after the abort |
 //! | transactions that this leader did not see end | any | one from after its first request |
+//! | no marker, but one may have expired since the request was sent | any | likewise |
 //!
-//! Only a client that [retries safely](retries_safely) is challenged.
+//! Only a client that [retries safely](retries_safely) is challenged. The driver must hold the
+//! destination's lock from a call until the destination has the request or the marker.
 
 #[cfg(test)]
 mod tests;
@@ -21,10 +23,17 @@ mod tests;
 use alloc::collections::BTreeMap;
 
 use super::delayed::{Arrival, Sender};
-use crate::{partition::ProducerIdAndEpoch, time::Instant};
+use crate::{
+    partition::ProducerIdAndEpoch,
+    time::{Duration, Instant},
+};
 
 /// The entries in each of a table's two generations. A forgotten entry costs a challenge.
 const ENTRIES_MAX: usize = if cfg!(test) { 4 } else { 50_000 };
+
+/// How long a proxy may hold a request before it connects, if the abort has expired by then.
+/// Without a bound, every new producer would be challenged.
+const PROXY_DELAY_MAX: Duration = Duration::from_secs(3600);
 
 /// Whether the client with this software name and version survives a challenge.
 ///
@@ -59,6 +68,8 @@ pub struct Destination {
     pub term: u64,
     /// Whether a transaction of the producer's epoch may have ended there.
     pub may_have_ended: bool,
+    /// `may_have_ended` omits transactions that ended at least this long ago.
+    pub expiration: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -67,6 +78,16 @@ struct History {
     has_ended: bool,
     /// No abort was requested later.
     aborted: Option<Instant>,
+    /// When this history was read from the destination.
+    since: Instant,
+    expiration: Duration,
+}
+
+impl History {
+    /// Whether the request may be older than an abort that the destination had forgotten.
+    fn may_omit_abort(&self, arrival: Arrival) -> bool {
+        self.since.after(PROXY_DELAY_MAX).since(arrival.connected) >= self.expiration
+    }
 }
 
 /// A pipelining producer retries its first rejected batch, or else repeats an earlier batch.
@@ -124,10 +145,19 @@ impl Challenges {
         self.proofs.insert((producer, arrival.order), arrival.at);
     }
 
-    /// The coordinator adds partitions for a producer that has not left this connection. Its
-    /// requests from before an abort have therefore been read.
-    pub fn on_added(&mut self, producer: ProducerIdAndEpoch, arrival: Arrival) {
-        if self.proofs.get(&(producer, arrival.order)).is_some() {
+    /// The coordinator adds partitions. If the producer has not left this connection, its requests
+    /// from before an abort have been read. `last` is the connection that it last used for the
+    /// coordinator, and `returned` is when the coordinator returned to this broker.
+    pub fn on_added(
+        &mut self,
+        producer: ProducerIdAndEpoch,
+        arrival: Arrival,
+        last: Option<u64>,
+        returned: Option<Instant>,
+    ) {
+        // Otherwise the producer may have aborted on another connection, or at another coordinator.
+        let is_current = last == Some(arrival.order) && returned < Some(arrival.connected);
+        if is_current && self.proofs.get(&(producer, arrival.order)).is_some() {
             self.proofs.insert((producer, arrival.order), arrival.at);
         }
     }
@@ -147,17 +177,23 @@ impl Challenges {
         let (sender, producer) = (destination.sender, destination.sender.0);
         let history = self.history(destination, arrival.at);
         let needs_any = history.has_ended && !matches!(kind, Kind::Produce(_));
-        let required = history.aborted.or(needs_any.then_some(Instant(0)));
+        let forgotten = history.may_omit_abort(arrival).then_some(history.since);
+        let required = history
+            .aborted
+            .or(forgotten)
+            .or(needs_any.then_some(Instant(0)));
         let pending = self.pending.remove(&(sender, arrival.order));
         let pending = pending.filter(|it| Some(it.at) >= required);
         let answered = pending.filter(|it| kind == it.first || kind == it.last);
         let proof = (self.proofs.get(&(producer, arrival.order)))
-            .max((!history.has_ended).then_some(Instant(0)))
+            .max((!history.has_ended && forgotten.is_none()).then_some(Instant(0)))
             .max(answered.map(|it| it.at));
         if let Some(proof) = proof {
             self.proofs.insert((producer, arrival.order), proof);
         }
-        let is_admitted = proof >= required;
+        // A log that does not know the producer would let a batch overtake the challenged one.
+        let overtakes = forgotten.is_some() && answered.is_none() && pending.is_some();
+        let is_admitted = proof >= required && !overtakes;
         if !is_admitted {
             let (at, first) = pending.map_or((arrival.at, kind), |it| (it.at, it.first));
             let challenge = Challenge {
@@ -179,6 +215,8 @@ impl Challenges {
                 term: destination.term,
                 has_ended: destination.may_have_ended,
                 aborted: destination.may_have_ended.then_some(now),
+                since: now,
+                expiration: destination.expiration,
             })
     }
 }

@@ -312,6 +312,21 @@ fn other_clients_are_not_challenged_and_their_abandoned_batch_fails_the_next_tra
 }
 
 #[test]
+fn unknown_producer_is_challenged_if_its_abort_could_have_expired() {
+    const SETTINGS: [&str; 3] = [SMALL[0], SMALL[1], "producer.id.expiration.ms=60000"];
+    with_broker(&SETTINGS, |env| async move {
+        let (mut leader, mut link) = (Link::open(&env).await, Link::open(&env).await);
+        let id = link.set_up().await;
+        link.begin(id).await;
+        let request = produce(batch(id, 0), &[(1, "a")]);
+        for result in [CHALLENGED, (ErrorCode::None, 0)] {
+            assert_eq!(leader.write(&request).await, result);
+        }
+        env
+    });
+}
+
+#[test]
 fn marker_of_an_earlier_attempt_is_rejected_on_any_connection() {
     let request = |attempt: u64| {
         let topics = vec![WritableTxnMarkerTopic {

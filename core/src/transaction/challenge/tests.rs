@@ -14,6 +14,7 @@ struct Leader {
     now: u64,
     term: u64,
     has_marker: bool,
+    expiration: Option<Duration>,
 }
 
 impl Leader {
@@ -22,6 +23,7 @@ impl Leader {
             sender: (PRODUCER, key),
             term: self.term,
             may_have_ended: self.has_marker,
+            expiration: self.expiration.unwrap_or(Duration::MAX),
         }
     }
 
@@ -96,13 +98,78 @@ fn only_clients_that_are_known_to_retry_safely_are_challenged() {
     }
 }
 
+#[test]
+fn new_leader_challenges_a_request_that_may_be_older_than_an_expired_abort() {
+    let hours = |count: u64| Duration::from_secs(count * 3600);
+    for (expiration, age, challenges) in [(24, 0, 0), (24, 22, 0), (24, 23, 1), (1, 0, 1)] {
+        let mut leader = Leader {
+            expiration: Some(hours(expiration)),
+            ..Leader::default()
+        };
+        let (to, mut arrival) = (leader.destination(0), leader.arrival(1));
+        arrival.at = arrival.at.after(hours(age));
+        let rejected = (0..5).filter(|_| {
+            let is_admitted = leader.challenges.admit(to, Produce(0), arrival);
+            arrival.at = arrival.at.after(hours(24));
+            !is_admitted
+        });
+        assert_eq!(rejected.count(), challenges, "{expiration} {age}");
+    }
+}
+
+#[test]
+fn batch_of_an_unknown_producer_does_not_overtake_a_challenged_one() {
+    let mut leader = Leader {
+        expiration: Some(Duration::ZERO),
+        ..Leader::default()
+    };
+    assert!(!leader.admit(1, Produce(0)));
+    let (other, arrival) = (leader.destination(1), leader.arrival(1));
+    for expected in [false, true] {
+        assert_eq!(
+            leader.challenges.admit(other, Produce(0), arrival),
+            expected
+        );
+    }
+    assert_eq!(
+        [1, 0, 1].map(|it| leader.admit(1, Produce(it))),
+        [false, true, true]
+    );
+}
+
+#[test]
+fn added_partition_renews_a_proof_only_on_the_current_connection() {
+    for (last, returned, expected) in [
+        (Some(1), None, true),
+        (Some(1), Some(0), true),
+        (Some(1), Some(3), false),
+        (Some(2), None, false),
+        (None, None, false),
+    ] {
+        let mut leader = Leader::default();
+        assert!(leader.admit(1, Produce(0)));
+        leader.end(true);
+        let arrival = leader.arrival(1);
+        leader
+            .challenges
+            .on_added(PRODUCER, arrival, last, returned.map(Instant));
+        assert_eq!(
+            leader.admit(1, Produce(1)),
+            expected,
+            "{last:?} {returned:?}"
+        );
+    }
+}
+
 proptest! {
     #[test]
     fn abandoned_batch_is_rejected_and_a_live_one_needs_one_retry(
         steps in prop::collection::vec((0..7_u8, 1..=5_i32), 0..100),
+        expires in any::<bool>(),
     ) {
         let (mut leader, mut abandoned) = (Leader::default(), Vec::new());
         let (mut connection, mut sequence) = (0, 0);
+        leader.expiration = expires.then_some(Duration::from_secs(1));
         for (step, count) in steps {
             let batches = sequence..sequence + count;
             match step {
@@ -116,7 +183,7 @@ proptest! {
                     } else {
                         // Another leader appends the marker.
                         leader.term += 2;
-                        leader.has_marker = true;
+                        leader.has_marker = !expires;
                     }
                 }
                 2 => leader.end(false),

@@ -16,7 +16,7 @@ use ottla_core::{
     },
     metadata::{ConfigResource, MetadataDelta, MetadataImage, ResourceType},
     partition::{Marker, Verification, leadership::Unconfirmed},
-    time::Now,
+    time::{Instant, Now},
 };
 use ottla_io::Io;
 use ottla_wire::{Str, Uuid};
@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     recorder::Tap,
-    storage::{Storage, TopicPartition, Verifications},
+    storage::{PartitionHandle, Storage, TopicPartition, Verifications},
 };
 
 pub(super) struct GroupHost {
@@ -275,24 +275,45 @@ impl<I: Io> Groups<I> {
         }
     }
 
-    /// When this node became the coordinator of `id`, if it may have been that before.
-    pub(crate) fn returned_at(&self, id: &str) -> Option<ottla_core::time::Instant> {
-        self.shards.of(id)?.returned_at()
+    /// Handles a write if `check` passes. No marker comes between the two. On the coordinator,
+    /// `check` gets its partition and the time of its return. It must not call a coordinator.
+    pub(crate) async fn handle_checked<E>(
+        &self,
+        group_id: &str,
+        client: Client,
+        request: Request,
+        check: impl FnOnce(Option<&PartitionHandle<I>>, Option<Instant>) -> Result<(), E>,
+    ) -> Result<Response, E> {
+        let Some(shard) = self.shards.of(group_id) else {
+            return check(None, None).map(|()| request.error_response(GroupError::NotCoordinator));
+        };
+        let mut verdict = Ok(());
+        let response = shard
+            .handle_request_if(client, request, |partition| {
+                verdict = check(Some(partition), shard.returned_at());
+                verdict.is_ok()
+            })
+            .await;
+        verdict.map(|()| response.allow_stale())
     }
 
     /// Appends a transaction marker to a `__consumer_offsets` partition. The producer's pending
-    /// offset commits then become visible, or are discarded.
+    /// offset commits then become visible, or are discarded. `before` runs under the shard's lock.
     pub(crate) async fn write_marker(
         &self,
         partition: i32,
         marker: Marker,
+        before: impl FnOnce(&PartitionHandle<I>),
     ) -> Result<(), GroupError> {
         let shard = self
             .shards
             .get(partition)
             .ok_or(GroupError::NotCoordinator)?;
         match shard
-            .handle_request(Client::default(), Request::Marker(marker))
+            .handle_request_if(Client::default(), Request::Marker(marker), |partition| {
+                before(partition);
+                true
+            })
             .await
             .allow_stale()
         {
@@ -341,10 +362,20 @@ impl<I: Io> Shard<I, GroupHost> {
     /// COORDINATOR_NOT_AVAILABLE, although it may be committed later. An OffsetFetch that waits for
     /// such a write gets COORDINATOR_LOAD_IN_PROGRESS, the only error on which consumers retry it
     /// (KAFKA-17267).
-    pub(super) async fn handle_request(
+    pub(super) fn handle_request(
         &self,
         client: Client,
         request: Request,
+    ) -> impl Future<Output = Unconfirmed<Response>> {
+        self.handle_request_if(client, request, |_| true)
+    }
+
+    /// See [`Self::request_if`].
+    pub(super) async fn handle_request_if(
+        &self,
+        client: Client,
+        request: Request,
+        admits: impl FnOnce(&PartitionHandle<I>) -> bool,
     ) -> Unconfirmed<Response> {
         let not_coordinator = request.error_response(GroupError::NotCoordinator);
         let timeout_error = match request {
@@ -359,7 +390,11 @@ impl<I: Io> Shard<I, GroupHost> {
         };
         let topics = Arc::clone(&self.host().catalog().topics);
         match self
-            .request((client, request, topics), timeout_response.is_some())
+            .request_if(
+                (client, request, topics),
+                timeout_response.is_some(),
+                admits,
+            )
             .await
         {
             Ok(response) => response,

@@ -248,6 +248,11 @@ impl<I: Io, H: Host> Shard<I, H> {
         read(&self.shared.lock().machine)
     }
 
+    #[cfg(test)]
+    pub(super) fn is_locked(&self) -> bool {
+        self.shared.state.try_lock().is_err()
+    }
+
     /// Simulates a panic of the machine.
     #[cfg(test)]
     pub(super) fn inject_panic(&self) {
@@ -257,14 +262,28 @@ impl<I: Io, H: Host> Shard<I, H> {
 
     /// Passes a request to the machine and waits for the response, at most for the commit timeout
     /// if `has_timeout`.
-    pub(super) async fn request(
+    pub(super) fn request(
         &self,
         request: Request<H>,
         has_timeout: bool,
+    ) -> impl Future<Output = Result<Unconfirmed<Response<H>>, Unanswered>> {
+        self.request_if(request, has_timeout, |_| true)
+    }
+
+    /// Like [`Self::request`], but drops the request unless `admits` holds. That runs under the
+    /// machine's lock, so it must not call a coordinator.
+    pub(super) async fn request_if(
+        &self,
+        request: Request<H>,
+        has_timeout: bool,
+        admits: impl FnOnce(&PartitionHandle<I>) -> bool,
     ) -> Result<Unconfirmed<Response<H>>, Unanswered> {
         let (sender, mut receiver) = oneshot::channel();
         let ticket = {
             let mut state = self.shared.lock();
+            if !admits(&self.shared.handle) {
+                return Err(Unanswered::Dropped);
+            }
             let ticket = Ticket(state.next_ticket);
             state.next_ticket += 1;
             state.waiting.insert(ticket, sender);

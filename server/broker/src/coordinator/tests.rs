@@ -289,6 +289,23 @@ fn commit_that_times_out_returns_an_error_and_is_still_written() {
 }
 
 #[test]
+fn check_of_a_request_runs_under_the_shards_lock_and_can_drop_it() {
+    run(|io, dir| async move {
+        let (_storage, handle) = opened(&io, &dir).await;
+        let shard = started(&io, &handle, EPOCH);
+        send(&shard, commit("g", 5)).await;
+        for (admits, expected) in [(false, 5), (true, 6)] {
+            let response = shard.handle_request_if(Client::default(), commit("g", 6), |_| {
+                assert!(shard.is_locked());
+                admits
+            });
+            drop(response.await);
+            assert_eq!(committed(&shard, "g").await, expected);
+        }
+    });
+}
+
+#[test]
 fn a_shard_that_panicked_is_loaded_again() {
     run(|io, dir| async move {
         let (_storage, handle) = opened(&io, &dir).await;

@@ -140,12 +140,34 @@ impl<I: Io> Transactions<I> {
         request: Request,
         is_leased: impl FnOnce() -> bool,
     ) -> Response {
+        self.handle_checked(id, request, is_leased, |_| Ok(()))
+            .await
+    }
+
+    /// Like [`Self::handle`], if `check` passes. No other request comes between the two. `check`
+    /// gets [`Self::returned_at`], and must not call a coordinator.
+    pub(crate) async fn handle_checked(
+        &self,
+        id: &str,
+        request: Request,
+        is_leased: impl FnOnce() -> bool,
+        check: impl FnOnce(Option<Instant>) -> Result<(), ErrorCode>,
+    ) -> Response {
         if id.is_empty() {
             return Err(ErrorCode::InvalidRequest);
         }
-        let shard = self.shards.of(id).ok_or(ErrorCode::NotCoordinator)?;
-        let response = shard.request(request, true).await?;
-        let confirmed = shard.confirm(response, is_leased()).await;
+        let Some(shard) = self.shards.of(id) else {
+            return check(None).and(Err(ErrorCode::NotCoordinator));
+        };
+        let mut verdict = Ok(());
+        let response = shard
+            .request_if(request, true, |_| {
+                verdict = check(shard.returned_at());
+                verdict.is_ok()
+            })
+            .await;
+        verdict?;
+        let confirmed = shard.confirm(response?, is_leased()).await;
         confirmed.ok_or(ErrorCode::NotCoordinator)?
     }
 

@@ -12,7 +12,6 @@ use std::{
 use bytes::Bytes;
 use ottla_core::partition::{Marker, TransactionInput};
 use ottla_core::{
-    batch::Batches,
     limits::LOG_END_SYNC_TIMEOUT,
     log::{
         AbortedPlan, FileName, Start, derived,
@@ -25,8 +24,8 @@ use ottla_core::{
     },
     partition::{
         Acks, Answer, AppendError, AppendOptions, Appended, EpochEnd, FetchQuery, Fetched, Input,
-        Isolation, Offsets, Origin, Partition, PartitionConfig, Producers, QueryError, Ticket,
-        TopicPartition,
+        Isolation, MarkerHistory, Offsets, Origin, Partition, PartitionConfig, ProducerIdAndEpoch,
+        Producers, QueryError, Ticket, TopicPartition,
         leadership::{Confirmed, LeadershipCheck, Verdict},
     },
 };
@@ -131,13 +130,15 @@ impl<I: Io> PartitionHandle<I> {
         )
     }
 
-    /// Like [`PartitionHandle::append`], for a client's batch that the caller has validated.
-    pub(crate) fn produce(
+    /// Starts an append if `check` passes. No marker or leader change comes between the two.
+    pub(crate) fn checked_append<E>(
         &self,
-        batch: Batches,
-        acks: Acks,
-    ) -> impl Future<Output = Result<Appended, AppendError>> + Send + 'static {
-        self.client_append(move |from| Input::Produce { from, batch, acks })
+        producer: ProducerIdAndEpoch,
+        check: impl FnOnce(MarkerHistory) -> Result<(), E>,
+        input: impl FnOnce(Ticket) -> Input,
+    ) -> Result<impl Future<Output = Result<Appended, AppendError>> + Send + 'static, E> {
+        let reply = self.hosted.request_checked_append(producer, check, input)?;
+        Ok(self.append_result(reply))
     }
 
     /// Appends a transaction marker, with acks=all.
@@ -636,10 +637,7 @@ impl<I: Io> PartitionHandle<I> {
     }
 
     /// See [`Partition::marker_history`].
-    pub(crate) fn marker_history(
-        &self,
-        producer: ottla_core::partition::ProducerIdAndEpoch,
-    ) -> Option<(i32, bool)> {
+    pub(crate) fn marker_history(&self, producer: ProducerIdAndEpoch) -> Option<MarkerHistory> {
         self.hosted.state().partition()?.marker_history(producer)
     }
 

@@ -10,7 +10,8 @@ use ottla_core::{
     limits::CACHED_READ_POSITIONS_MAX,
     log::Effect,
     partition::{
-        Answer, AppendError, EffectId, Input, IsrChange, Output, Partition, Ticket, TopicPartition,
+        Answer, AppendError, EffectId, Input, IsrChange, MarkerHistory, Output, Partition,
+        ProducerIdAndEpoch, Ticket, TopicPartition,
     },
     replica::{self, Replica},
     time::{Instant, Now},
@@ -243,16 +244,38 @@ impl<I: Io> HostedPartition<I> {
         &self,
         input: impl FnOnce(Ticket) -> Input,
     ) -> oneshot::Receiver<Answer> {
+        self.client_append_locked(&mut self.state(), input)
+    }
+
+    /// Like [`Self::request_client_append`], if `check` passes under the same lock.
+    pub(super) fn request_checked_append<E>(
+        &self,
+        producer: ProducerIdAndEpoch,
+        check: impl FnOnce(MarkerHistory) -> Result<(), E>,
+        input: impl FnOnce(Ticket) -> Input,
+    ) -> Result<oneshot::Receiver<Answer>, E> {
         let mut state = self.state();
+        if let Some(partition) = state.partition() {
+            match partition.marker_history(producer) {
+                Some(history) => check(history)?,
+                // A busy follower could queue the append until it is the leader.
+                None => return Ok(not_leader(partition.offsets().leader_epoch)),
+            }
+        }
+        Ok(self.client_append_locked(&mut state, input))
+    }
+
+    fn client_append_locked(
+        &self,
+        state: &mut ReplicaState,
+        input: impl FnOnce(Ticket) -> Input,
+    ) -> oneshot::Receiver<Answer> {
         if state.partition().is_none()
             && let Some(leader_epoch) = state.replica.non_leader_epoch()
         {
-            let (sender, reply) = oneshot::channel();
-            let error = AppendError::NotLeader { leader_epoch };
-            let _ = sender.send(Answer::Appended(Err(error)));
-            return reply;
+            return not_leader(leader_epoch);
         }
-        self.request_locked(&mut state, input).1
+        self.request_locked(state, input).1
     }
 
     fn request_locked(
@@ -291,6 +314,13 @@ impl<I: Io> HostedPartition<I> {
             state.step(&self.io, Input::Cancel { ticket });
         }
     }
+}
+
+fn not_leader(leader_epoch: i32) -> oneshot::Receiver<Answer> {
+    let (sender, reply) = oneshot::channel();
+    let error = AppendError::NotLeader { leader_epoch };
+    let _ = sender.send(Answer::Appended(Err(error)));
+    reply
 }
 
 impl ReplicaState {

@@ -1,14 +1,18 @@
 //! Challenges version 1 requests that may have been abandoned, by the rules of
 //! [`ottla_core::transaction::challenge`]. Clients retry each error here on the same connection.
+//!
+//! Each decision is made under the lock of the partition or coordinator that then gets the request.
+//! Otherwise a transaction could end between the two, and the next one start.
 
 use std::sync::{MutexGuard, PoisonError};
 
+use futures_util::future::{BoxFuture, FutureExt};
 use ottla_core::{
     batch::BatchHeader,
-    group::OFFSETS_TOPIC,
-    partition::{Marker, ProducerIdAndEpoch},
+    partition::{Input, Marker, MarkerHistory, ProducerIdAndEpoch, Ticket},
+    time::{Duration, Instant},
     transaction::{
-        Reply, Request,
+        Command, Reply, Request, Response,
         challenge::{Challenges, Destination, Kind, retries_safely},
         delayed::Arrival,
     },
@@ -23,26 +27,34 @@ use super::{
 use crate::{
     broker::Broker,
     context::RequestContext,
-    storage::{PartitionHandle, TopicPartition},
+    storage::{AppendError, Appended, PartitionHandle, TopicPartition},
 };
 
-/// Checks a batch just before its append.
-pub(crate) fn check_produce<I: Io>(
+/// Starts the append of a batch, or challenges it.
+pub(crate) fn append<I: Io>(
     broker: &Broker<I>,
     context: &RequestContext,
     to: &PartitionHandle<I>,
     header: &BatchHeader,
-) -> Result<(), ErrorCode> {
+    input: impl FnOnce(Ticket) -> Input,
+) -> Result<BoxFuture<'static, Result<Appended, AppendError>>, ErrorCode> {
     let producer = ProducerIdAndEpoch {
         id: header.producer_id,
         epoch: header.producer_epoch,
     };
     let kind = Kind::Produce(header.base_sequence);
-    // A follower rejects the batch by itself.
-    match partition(to, producer).is_none_or(|it| admit(broker, context, it, kind)) {
-        true => Ok(()),
-        false => Err(ErrorCode::NotEnoughReplicas),
-    }
+    let check = |history| {
+        let is_admitted = admit(
+            broker,
+            context,
+            partition(to.name(), producer, history),
+            kind,
+        );
+        is_admitted
+            .then_some(())
+            .ok_or(ErrorCode::NotEnoughReplicas)
+    };
+    Ok(to.checked_append(producer, check, input)?.boxed())
 }
 
 /// Checks a TxnOffsetCommit, also with [`delayed::check`].
@@ -52,14 +64,17 @@ pub(crate) fn check_offsets<I: Io>(
     producer: ProducerIdAndEpoch,
     (id, group): (&str, &str),
     digest: i64,
+    (offsets, returned): (Option<&PartitionHandle<I>>, Option<Instant>),
 ) -> Result<(), ErrorCode> {
-    let step = Step::CommitOffsets { id, group };
+    let step = Step::CommitOffsets {
+        id,
+        group,
+        returned,
+    };
     if delayed::last_connection(broker, producer, step) <= Some(context.connection.id)
-        && let Some(index) = broker.groups.partition_of(group)
-        && let Some(offsets) = broker
-            .storage
-            .get(&TopicPartition::new(OFFSETS_TOPIC, index))
-        && let Some(destination) = partition(&offsets, producer)
+        && let Some(offsets) = offsets
+        && let Some(history) = offsets.marker_history(producer)
+        && let destination = partition(offsets.name(), producer, history)
         && !admit(broker, context, destination, Kind::CommitOffsets(digest))
     {
         return Err(ErrorCode::CoordinatorLoadInProgress);
@@ -73,31 +88,54 @@ pub(crate) fn check_offsets<I: Io>(
     }
 }
 
-/// Checks an EndTxn, also with [`delayed::check`].
-pub(crate) async fn check_end<I: Io>(
+/// Handles an EndTxn, unless it is challenged or fails [`delayed::check`].
+pub(crate) async fn end<I: Io>(
     broker: &Broker<I>,
     context: &RequestContext,
     producer: ProducerIdAndEpoch,
     id: &Str,
     commit: bool,
-) -> Result<(), ErrorCode> {
-    let (step, destination) = (Step::End { id }, coordinator(broker, producer, id));
-    // A producer awaits each response of its coordinator, so only a first request is doubtful.
-    if delayed::last_connection(broker, producer, step) < Some(context.connection.id)
-        && !admit(broker, context, destination, Kind::End(commit))
-    {
-        match call_coordinator(broker, id, Request::Describe(id.clone())).await {
-            Ok(Reply::Described(state)) if state.producer == producer => {
+) -> Response {
+    let mut may_challenge = true;
+    loop {
+        let mut is_challenged = false;
+        let check = |returned| {
+            let (step, destination) = (
+                Step::End { id, returned },
+                coordinator(producer, id, returned),
+            );
+            // A producer awaits each of these responses, so only a first request is doubtful.
+            is_challenged = may_challenge
+                && delayed::last_connection(broker, producer, step) < Some(context.connection.id)
+                && !admit(broker, context, destination, Kind::End(commit));
+            if is_challenged {
                 return Err(ErrorCode::CoordinatorLoadInProgress);
             }
+            delayed::check(broker, context, producer, step)?;
+            lock(broker).on_end(destination, false, broker.io.now().monotonic);
+            Ok(())
+        };
+        let command = Command::End {
+            producer,
+            commit,
+            bumps_epoch: false,
+        };
+        let request = Request::Change(id.clone(), command);
+        let is_leased = || broker.metadata.status.is_leased(broker.io.now().monotonic);
+        let response = broker
+            .transactions
+            .handle_checked(id, request, is_leased, check)
+            .await;
+        if !is_challenged {
+            return response;
+        }
+        match call_coordinator(broker, id, Request::Describe(id.clone())).await {
+            Ok(Reply::Described(state)) if state.producer == producer => return response,
             // The request can change nothing, and gets its usual response.
-            Ok(_) | Err(ErrorCode::TransactionalIdNotFound) => {}
+            Ok(_) | Err(ErrorCode::TransactionalIdNotFound) => may_challenge = false,
             Err(code) => return Err(code),
         }
     }
-    delayed::check(broker, context, producer, step)?;
-    lock(broker).on_end(destination, false, broker.io.now().monotonic);
-    Ok(())
 }
 
 /// Records a successful InitProducerId.
@@ -107,7 +145,7 @@ pub(crate) fn on_init<I: Io>(
     producer: ProducerIdAndEpoch,
     id: &str,
 ) {
-    let destination = coordinator(broker, producer, id);
+    let destination = coordinator(producer, id, broker.transactions.returned_at(id));
     lock(broker).on_init(destination, arrival(broker, context));
 }
 
@@ -119,20 +157,20 @@ pub(crate) fn on_added<I: Io>(
     id: &str,
 ) {
     let arrival = arrival(broker, context);
-    // Otherwise the producer may have aborted on another connection, or at another coordinator.
-    let is_current = delayed::last_connection(broker, producer, Step::Add { id })
-        == Some(arrival.order)
-        && broker.transactions.returned_at(id) < Some(arrival.connected);
-    if is_current {
-        lock(broker).on_added(producer, arrival);
-    }
+    let last = delayed::last_connection(broker, producer, Step::Add { id });
+    let returned = broker.transactions.returned_at(id);
+    lock(broker).on_added(producer, arrival, last, returned);
 }
 
 /// Records a marker before its append.
-pub(super) fn on_marker<I: Io>(broker: &Broker<I>, to: &PartitionHandle<I>, marker: Marker) {
-    if !marker.bumps_epoch
-        && let Some(destination) = partition(to, marker.producer)
-    {
+pub(super) fn on_marker<I: Io>(
+    broker: &Broker<I>,
+    to: &TopicPartition,
+    history: MarkerHistory,
+    marker: Marker,
+) {
+    if !marker.bumps_epoch {
+        let destination = partition(to, marker.producer, history);
         lock(broker).on_end(destination, !marker.commit, broker.io.now().monotonic);
     }
 }
@@ -147,25 +185,25 @@ fn admit<I: Io>(broker: &Broker<I>, context: &RequestContext, to: Destination, k
     is_admitted
 }
 
-/// `None` unless this broker leads the partition.
-fn partition<I: Io>(
-    handle: &PartitionHandle<I>,
+fn partition(
+    name: &TopicPartition,
     producer: ProducerIdAndEpoch,
-) -> Option<Destination> {
-    let (leader_epoch, may_have_ended) = handle.marker_history(producer)?;
-    let name = handle.name();
-    Some(Destination {
+    history: MarkerHistory,
+) -> Destination {
+    Destination {
         sender: (producer, delayed::hash((&name.topic, name.partition))),
-        term: leader_epoch.unsigned_abs().into(),
-        may_have_ended,
-    })
+        term: history.leader_epoch.unsigned_abs().into(),
+        may_have_ended: history.has_marker,
+        expiration: history.expiration,
+    }
 }
 
-fn coordinator<I: Io>(broker: &Broker<I>, producer: ProducerIdAndEpoch, id: &str) -> Destination {
+fn coordinator(producer: ProducerIdAndEpoch, id: &str, returned: Option<Instant>) -> Destination {
     Destination {
-        sender: (producer, Step::End { id }.destination()),
-        term: broker.transactions.returned_at(id).map_or(0, |it| it.0),
+        sender: (producer, Step::End { id, returned }.destination()),
+        term: returned.map_or(0, |it| it.0),
         may_have_ended: true,
+        expiration: Duration::MAX,
     }
 }
 

@@ -8,6 +8,7 @@ use std::{
 
 use ottla_core::{
     partition::ProducerIdAndEpoch,
+    time::Instant,
     transaction::delayed::{Arrival, Verdict},
 };
 use ottla_io::Io;
@@ -16,6 +17,7 @@ use ottla_wire::ErrorCode;
 use crate::{broker::Broker, context::RequestContext, storage::TopicPartition};
 
 /// A version 1 request. `id` is its transactional id, for which the caller is authorized.
+/// `returned` is when its coordinator returned to this broker.
 #[derive(Clone, Copy)]
 pub(crate) enum Step<'a> {
     Add {
@@ -23,10 +25,12 @@ pub(crate) enum Step<'a> {
     },
     End {
         id: &'a str,
+        returned: Option<Instant>,
     },
     CommitOffsets {
         id: &'a str,
         group: &'a str,
+        returned: Option<Instant>,
     },
     Produce {
         id: &'a str,
@@ -43,8 +47,8 @@ pub(crate) enum Step<'a> {
 impl Step<'_> {
     pub(super) fn destination(self) -> u64 {
         match self {
-            Self::Add { id } | Self::End { id } => hash((0, id)),
-            Self::CommitOffsets { id, group } => hash((1, id, group)),
+            Self::Add { id } | Self::End { id, .. } => hash((0, id)),
+            Self::CommitOffsets { id, group, .. } => hash((1, id, group)),
             Self::Produce { id, to } => hash((2, id, &to.topic, to.partition)),
             Self::Marker {
                 coordinator_epoch,
@@ -77,8 +81,7 @@ pub(crate) fn check<I: Io>(
     let (order, returned) = match step {
         // An unconfirmed one adds no records, so it need not wait for a retry.
         Step::Add { .. } => (connection, None),
-        Step::End { id } => (connection, broker.transactions.returned_at(id)),
-        Step::CommitOffsets { group, .. } => (connection, broker.groups.returned_at(group)),
+        Step::End { returned, .. } | Step::CommitOffsets { returned, .. } => (connection, returned),
         // Sequence numbers reveal a retry that another leader has appended.
         Step::Produce { .. } => (connection, None),
         Step::Marker { attempt, .. } => (attempt, None),

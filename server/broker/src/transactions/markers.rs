@@ -1,11 +1,11 @@
 //! Writes transaction markers, on this broker or with WriteTxnMarkers.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
 use futures_util::future::{join, join_all};
 use ottla_core::{
     group::{GroupError, OFFSETS_TOPIC},
-    partition::Marker,
+    partition::{Input, Marker, TransactionInput},
     transaction::MarkerResult,
 };
 use ottla_io::Io;
@@ -21,7 +21,7 @@ use super::{Codes, attempt::Attempt, by_topic, challenge};
 use crate::{
     broker::Broker,
     channel::{Channel, Entry},
-    storage::TopicPartition,
+    storage::{PartitionHandle, TopicPartition},
 };
 
 /// How long to wait for a marker or a metadata record to be committed. The coordinator retries.
@@ -117,10 +117,15 @@ pub(crate) async fn write<I: Io>(
             ErrorCode::UnknownTopicOrPartition
         };
     };
-    challenge::on_marker(broker, &partition, marker);
+    let record = |history| challenge::on_marker(broker, name, history, marker);
     if *name.topic == *OFFSETS_TOPIC {
         // The group coordinator must also resolve the transaction's offsets.
-        return match broker.groups.write_marker(name.partition, marker).await {
+        let before = |it: &PartitionHandle<I>| _ = it.marker_history(marker.producer).map(record);
+        return match broker
+            .groups
+            .write_marker(name.partition, marker, before)
+            .await
+        {
             Ok(()) => ErrorCode::None,
             Err(GroupError::InvalidProducerEpoch) => ErrorCode::InvalidProducerEpoch,
             Err(GroupError::TransactionCoordinatorFenced) => {
@@ -129,11 +134,18 @@ pub(crate) async fn write<I: Io>(
             Err(_) => ErrorCode::NotLeaderOrFollower,
         };
     }
-    match broker
-        .io
-        .timeout(COMMIT_TIMEOUT, partition.append_marker(marker, None))
-        .await
-    {
+    let before = |history| {
+        record(history);
+        Ok::<_, Infallible>(())
+    };
+    let Ok(appended) = partition.checked_append(marker.producer, before, |from| {
+        Input::Transaction(Box::new(TransactionInput::Marker {
+            from,
+            marker,
+            expected_leader_epoch: None,
+        }))
+    });
+    match broker.io.timeout(COMMIT_TIMEOUT, appended).await {
         Some(Ok(_)) => ErrorCode::None,
         Some(Err(error)) => error.code(),
         None => ErrorCode::RequestTimedOut,

@@ -22,16 +22,19 @@ pub(super) async fn call_coordinator<I: Io>(
     group_id: &str,
     request: Request,
 ) -> Response {
-    let client = Client {
-        id: Str::from(context.client_id()),
-        host: Str::from(context.client_host()),
-        connected: context.connection.since,
-    };
     let is_leased = || broker.metadata.status.is_leased(broker.io.now().monotonic);
     broker
         .groups
-        .handle_confirmed(group_id, client, request, is_leased)
+        .handle_confirmed(group_id, client(context), request, is_leased)
         .await
+}
+
+pub(super) fn client(context: &RequestContext) -> Client {
+    Client {
+        id: Str::from(context.client_id()),
+        host: Str::from(context.client_host()),
+        connected: context.connection.since,
+    }
 }
 
 pub(super) fn code<T>(result: &Result<T, GroupError>) -> i16 {

@@ -21,10 +21,11 @@ use ottla_wire::{
     },
 };
 
-use super::shared::{call_coordinator, resolve};
+use super::shared::{client, resolve};
 use crate::{
     broker::Broker,
     context::RequestContext,
+    storage::PartitionHandle,
     transactions::{challenge, delayed, verification},
 };
 
@@ -48,16 +49,11 @@ pub(crate) async fn handle<I: Io>(
         epoch: request.producer_epoch,
     };
     let names = (&*request.transactional_id, &*request.group_id);
-    let check = || challenge::check_offsets(broker, context, producer, names, digest(&topics));
-    if !adds_partition && let Err(code) = check() {
-        for (topic, results) in topics.iter().zip(&mut response.topics) {
-            let rejected = |it: &CommitPartition| partition(it.partition, code as i16);
-            results
-                .partitions
-                .extend(topic.partitions.iter().map(rejected));
-        }
-        return response;
-    }
+    let digest = digest(&topics);
+    let check = |to: Option<&PartitionHandle<I>>, returned| match adds_partition {
+        true => Ok(()),
+        false => challenge::check_offsets(broker, context, producer, names, digest, (to, returned)),
+    };
     let commit = TxnOffsetCommit {
         commit: OffsetCommit {
             group_id: request.group_id.clone(),
@@ -68,32 +64,29 @@ pub(crate) async fn handle<I: Io>(
             ..OffsetCommit::default()
         },
         claim: Claim {
-            transactional_id: request.transactional_id,
+            transactional_id: request.transactional_id.clone(),
             producer,
             adds_partition,
         },
         needs_verification: verification::is_required(broker, adds_partition),
     };
-    let Response::OffsetCommit(result) = call_coordinator(
-        broker,
-        context,
-        &request.group_id,
-        Request::TxnOffsetCommit(commit),
-    )
-    .await
-    else {
-        unreachable!("the response type matches the request");
+    let commit = Request::TxnOffsetCommit(commit);
+    let handled = broker
+        .groups
+        .handle_checked(&request.group_id, client(context), commit, check);
+    let code = |error| code(error, context.api_version);
+    let result = match handled.await {
+        Ok(Response::OffsetCommit(result)) => result.map_err(code),
+        Ok(_) => unreachable!("the response type matches the request"),
+        Err(rejection) => Err(rejection as i16),
     };
     for (at, (topic, results)) in topics.iter().zip(&mut response.topics).enumerate() {
         for (index, commit) in topic.partitions.iter().enumerate() {
-            let error = result.as_ref().map_or_else(
-                |error| Some(*error),
-                |topics| topics[at].partitions[index].1,
-            );
-            results.partitions.push(partition(
-                commit.partition,
-                error.map_or(0, |it| code(it, context.api_version)),
-            ));
+            let error = match &result {
+                Ok(topics) => topics[at].partitions[index].1.map_or(0, code),
+                Err(error) => *error,
+            };
+            results.partitions.push(partition(commit.partition, error));
         }
     }
     response

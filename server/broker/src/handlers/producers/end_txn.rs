@@ -7,7 +7,7 @@ use ottla_core::{partition::ProducerIdAndEpoch, transaction::Command};
 use ottla_io::Io;
 use ottla_wire::messages::{EndTxnRequest, EndTxnResponse};
 
-use super::{change, compatible};
+use super::{change, compatible, next_producer};
 use crate::{broker::Broker, context::RequestContext, transactions::challenge};
 
 /// The first version that bumps the producer epoch (KIP-890).
@@ -28,7 +28,9 @@ pub(crate) async fn handle<I: Io>(
     );
     let ended = async {
         if !bumps_epoch {
-            challenge::check_end(broker, context, producer, id, request.committed).await?;
+            return next_producer(
+                challenge::end(broker, context, producer, id, request.committed).await?,
+            );
         }
         let command = Command::End {
             producer,

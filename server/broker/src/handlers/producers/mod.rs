@@ -24,7 +24,11 @@ async fn change<I: Io>(
     id: &Str,
     command: Command,
 ) -> Result<ProducerIdAndEpoch, ErrorCode> {
-    match call_coordinator(broker, id, Request::Change(id.clone(), command)).await? {
+    next_producer(call_coordinator(broker, id, Request::Change(id.clone(), command)).await?)
+}
+
+fn next_producer(reply: Reply) -> Result<ProducerIdAndEpoch, ErrorCode> {
+    match reply {
         Reply::Producer(producer) => Ok(producer),
         _ => Err(ErrorCode::UnknownServerError),
     }

@@ -338,28 +338,23 @@ fn append_all<I: Io>(
             true => reused_sequences::retain(&target.partition, validated.batch.bytes()),
             false => None,
         };
-        if let Some(header) = &target.doubtful {
-            challenge::check_produce(broker, context, &target.partition, header)
-                .map_err(|code| Rejection::new(code, CHALLENGE))?;
-        }
-        let mut appended = match target.transaction {
-            None => target
-                .partition
-                .produce(validated.batch, target.acks)
-                .boxed(),
+        let (batch, acks) = (validated.batch, target.acks);
+        let input = move |from| match target.transaction {
+            None => Input::Produce { from, batch, acks },
             Some((transactional_id, adds_partition)) => {
-                let (batch, acks) = (validated.batch, target.acks);
-                let input = move |from| {
-                    Input::Transaction(Box::new(TransactionInput::Produce {
-                        from,
-                        batch,
-                        acks,
-                        transactional_id,
-                        adds_partition,
-                    }))
-                };
-                target.partition.client_append(input).boxed()
+                Input::Transaction(Box::new(TransactionInput::Produce {
+                    from,
+                    batch,
+                    acks,
+                    transactional_id,
+                    adds_partition,
+                }))
             }
+        };
+        let mut appended = match &target.doubtful {
+            None => target.partition.client_append(input).boxed(),
+            Some(header) => challenge::append(broker, context, &target.partition, header, input)
+                .map_err(|code| Rejection::new(code, CHALLENGE))?,
         };
         if let Some(sent) = repeated {
             let io = broker.io.clone();
