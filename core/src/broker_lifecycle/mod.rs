@@ -6,6 +6,8 @@
 //! the broker may assume that it still leads its partitions (`lease.rs`).
 
 #[doc(hidden)]
+pub mod confirmation;
+#[doc(hidden)]
 pub mod incarnations;
 mod invariants;
 mod lease;
@@ -171,6 +173,13 @@ impl Lifecycle {
     #[must_use]
     pub fn lease_expiry(&self) -> Instant {
         self.lease.expiry()
+    }
+
+    /// When the heartbeat that last renewed the lease was sent, unless the lease was ended since.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lease_start(&self) -> Option<Instant> {
+        self.lease.start()
     }
 
     /// Whether the last heartbeat response allowed the broker to serve clients. This outlasts the

@@ -54,7 +54,7 @@ pub enum Input {
     /// The active controller has changed, or the connection to it has closed.
     ControllerMoved,
     /// A broker has registered, was fenced or unfenced, or has started controlled shutdown. Also
-    /// passed when this broker has a log to report.
+    /// passed when this broker has a log to report, or a read needs the lease confirmed.
     BrokersChanged,
 }
 

@@ -1,15 +1,16 @@
 //! The check that a leader has not been deposed, for results that would be stale if it had.
 //!
+//! The lease covers a check if it was valid when the check began, and every poll has found the
+//! replica leading in the same epoch with no ISR change pending, or reopening its log as leader.
 //! The first row that matches applies.
 //!
-//! | poll | condition | result |
-//! | --- | --- | --- |
-//! | first | the lease is valid, and no ISR change is pending | confirmed |
-//! | first | the lease is valid, and the leader's log is being reopened | confirmed |
-//! | any | the replica is offline, deleted or not the leader | that error |
-//! | any | the ISR has `min.insync.replicas`, and every follower in the maximal ISR has sent a fetch since the check began | confirmed |
-//! | any | [`LOG_END_SYNC_TIMEOUT`] has passed | [`QueryError::EndUnknown`] |
-//! | any | otherwise | retry |
+//! | condition | result |
+//! | --- | --- |
+//! | the lease covers the check, and is confirmed beyond the time when that began | confirmed |
+//! | the lease does not cover it, and the replica is offline, deleted or not the leader | that error |
+//! | the ISR has `min.insync.replicas`, and every follower in the maximal ISR has sent a fetch since the check began | confirmed |
+//! | [`LOG_END_SYNC_TIMEOUT`] has passed | [`QueryError::EndUnknown`] |
+//! | otherwise | retry |
 //!
 //! A check for a given leader epoch fails instead of confirming, if the replica no longer leads in
 //! that epoch. Without an epoch, the read itself must check the replica's role.
@@ -71,30 +72,50 @@ pub struct LeadershipCheck {
     began: Instant,
     is_leased: bool,
     epoch: Option<i32>,
+    /// The leader epoch at the first poll of an open log.
+    first_epoch: Option<i32>,
 }
 
 impl LeadershipCheck {
     /// `is_leased` says whether the broker's lease covers this replica now. Only the leader's own
-    /// ISR change can then move leadership.
+    /// ISR change, or a fencing that the lease's confirmation excludes, can then move leadership.
     #[must_use]
     pub fn new(began: Instant, is_leased: bool, epoch: Option<i32>) -> Self {
         Self {
             began,
             is_leased,
             epoch,
+            first_epoch: None,
         }
     }
 
+    /// Whether a confirmation of the lease would complete this check.
+    #[must_use]
+    pub fn is_leased(&self) -> bool {
+        self.is_leased
+    }
+
     /// Applies the module's table to the partition, or to the reason why its log is not open.
+    /// `confirmed_until` is the result of the lease's last confirmation, read before the partition.
     pub fn poll(
         &mut self,
         now: Instant,
+        confirmed_until: Instant,
         partition: Result<&Partition, QueryError>,
     ) -> Result<Verdict, QueryError> {
-        let is_changing_isr = partition.map(Partition::has_pending_isr_change);
-        let lease_holds = core::mem::take(&mut self.is_leased)
-            && matches!(is_changing_isr, Ok(false) | Err(QueryError::Offline));
-        if !lease_holds && !partition?.is_leadership_confirmed_since(self.began)? {
+        let is_changing_isr = partition.and_then(|it| {
+            // A broker that was fenced gets a confirmation again once it knows its successors.
+            let epoch = *self.first_epoch.get_or_insert(it.replication().epoch());
+            it.check_readable(Some(epoch))?;
+            Ok(it.has_pending_isr_change())
+        });
+        self.is_leased &= matches!(is_changing_isr, Ok(false) | Err(QueryError::Offline));
+        let by_followers = partition.and_then(|it| it.is_leadership_confirmed_since(self.began));
+        let is_confirmed = match self.is_leased {
+            true => self.began < confirmed_until || by_followers == Ok(true),
+            false => by_followers?,
+        };
+        if !is_confirmed {
             return match now < self.began.after(LOG_END_SYNC_TIMEOUT) {
                 true => Ok(Verdict::Retry(RETRY_INTERVAL)),
                 false => Err(QueryError::EndUnknown),

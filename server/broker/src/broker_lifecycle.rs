@@ -2,8 +2,9 @@
 //! heartbeats, and publishes the lease and the fencing state to the request handlers.
 
 mod address;
+mod confirmation;
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use futures_util::future::OptionFuture;
 use ottla_core::{
@@ -14,8 +15,9 @@ use ottla_core::{
     limits::CONTROLLED_SHUTDOWN_TIMEOUT,
     metadata::{Endpoint, SupportedVersions},
     replica::leaderless::Leaderless,
+    time::Instant,
 };
-use ottla_io::Io;
+use ottla_io::{Io, Task};
 use ottla_wire::{
     RawTaggedField, Str, Uuid,
     messages::{
@@ -24,10 +26,12 @@ use ottla_wire::{
     },
 };
 use tokio::sync::{
+    Notify,
     broadcast::{self, error::RecvError},
     watch,
 };
 
+use self::confirmation::ConfirmationTask;
 use crate::{
     buggify,
     metadata::{ClusterSettings, Metadata, Published},
@@ -60,6 +64,9 @@ struct LifecycleTask<I: Io> {
     broker_changes: BrokerChanges,
     shutting_down: watch::Receiver<bool>,
     registered: watch::Sender<Option<i64>>,
+    /// Notified when a confirmation of the lease begins.
+    heartbeat_wanted: Arc<Notify>,
+    lease_start: watch::Sender<Option<Instant>>,
 }
 
 impl BrokerLifecycle {
@@ -103,9 +110,13 @@ impl BrokerLifecycle {
             incarnation: Uuid::ZERO,
             shutting_down: shutdown_receiver,
             registered: sender,
+            heartbeat_wanted: Arc::default(),
+            lease_start: watch::Sender::default(),
         };
         let running = async move {
+            let confirming = task.start_confirming();
             task.run().await;
+            confirming.iter().for_each(Task::abort);
             stopped_sender.send_replace(true);
         };
         io.spawn_detached("membership", Box::pin(running));
@@ -141,6 +152,17 @@ impl BrokerLifecycle {
 }
 
 impl<I: Io> LifecycleTask<I> {
+    fn start_confirming(&self) -> Option<Task<()>> {
+        let task = ConfirmationTask {
+            quorum: self.metadata.raft.quorum()?.clone(),
+            heartbeat_wanted: Arc::clone(&self.heartbeat_wanted),
+            lease_start: self.lease_start.subscribe(),
+            peers: BTreeMap::new(),
+        };
+        let shared = self.storage.require_lease_confirmation();
+        Some(self.io.spawn("confirm-lease", task.run(shared)))
+    }
+
     async fn run(&mut self) {
         let mut input = Input::Tick;
         loop {
@@ -209,6 +231,7 @@ impl<I: Io> LifecycleTask<I> {
         let (machine, now) = (&mut self.machine, self.io.now());
         let output = self.tap.step(machine, now, (node, input), &mut Vec::new());
         self.metadata.status.publish_lifecycle(&self.machine);
+        self.lease_start.send_replace(self.machine.lease_start());
         self.registered.send_replace(self.machine.broker_epoch());
         output
     }
@@ -223,6 +246,7 @@ impl<I: Io> LifecycleTask<I> {
             () = self.metadata.controller.moved() => Input::ControllerMoved,
             () = self.broker_changes.next() => Input::BrokersChanged,
             Ok(()) = self.leaderless.changed() => Input::BrokersChanged,
+            () = self.heartbeat_wanted.notified() => Input::BrokersChanged,
             Some(()) = timer => Input::Tick,
         }
     }

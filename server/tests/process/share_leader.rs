@@ -1,4 +1,4 @@
-//! Share groups on a partition leader that may have been deposed.
+//! Share groups and ListOffsets on a partition leader that may have been deposed.
 
 use std::time::{Duration, Instant};
 
@@ -6,19 +6,20 @@ use ottla_wire::{
     Uuid,
     messages::{
         CreateTopicsRequest, DescribeShareGroupOffsetsRequest, InitializeShareGroupStateRequest,
-        ShareFetchRequest,
+        ListOffsetsRequest, ShareFetchRequest,
         create_topics_request::{CreatableReplicaAssignment, CreatableTopic},
         describe_share_group_offsets_request::{
             DescribeShareGroupOffsetsRequestGroup, DescribeShareGroupOffsetsRequestTopic,
         },
         initialize_share_group_state_request::{InitializeStateData, PartitionData},
+        list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
         share_fetch_request::{FetchPartition, FetchTopic},
     },
 };
 
 use crate::{
     broker::Process,
-    cluster::{NODES, Ports, start},
+    cluster::{NODES, Ports, settings, start},
     raw::Raw,
 };
 
@@ -126,8 +127,65 @@ fn isolated_leader_chooses_no_share_start_offset_and_reports_no_lag() {
     join(client, "early", topic_id);
     wait_for(|| describe(client, "early").filter(|it| *it == (0, 0)));
     nodes[1..].iter().for_each(Process::freeze);
-    // The lag becomes unknown when the lease expires.
+    // The lag becomes unknown when the lease cannot be confirmed.
     wait_for(|| describe(client, "early").filter(|it| *it == (0, -1)));
     join(client, "late", topic_id);
     assert_eq!(describe(client, "late"), Some((-1, -1)));
+}
+
+fn latest_offset(client: &mut Raw, topic: &str) -> Option<i64> {
+    let request = ListOffsetsRequest {
+        replica_id: -1,
+        topics: vec![ListOffsetsTopic {
+            name: topic.into(),
+            partitions: vec![ListOffsetsPartition {
+                timestamp: -1,
+                current_leader_epoch: -1,
+                ..Default::default()
+            }],
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let response = client.call(7, &request);
+    let partition = &response.topics[0].partitions[0];
+    (partition.error_code == 0).then_some(partition.offset)
+}
+
+#[test]
+fn quorum_confirms_a_leader_whose_follower_is_paused() {
+    let dir = tempfile::tempdir().unwrap();
+    let all: Vec<Ports> = (0..NODES).map(|_| Ports::free()).collect();
+    let nodes = Vec::from_iter((0..NODES).map(|index| {
+        let settings = settings(&all, index);
+        let mut settings = Vec::from_iter(settings.iter().map(String::as_str));
+        // The paused node stays in every ISR.
+        settings.extend([
+            "broker.session.timeout.ms=3600000",
+            "replica.lag.time.max.ms=3600000",
+        ]);
+        Process::start(
+            &dir.path().join(index.to_string()),
+            all[index].clients,
+            &settings,
+        )
+    }));
+    let mut clients = [0, 1].map(|index| Raw::connect(all[index].clients));
+    for id in 1..=3 {
+        // This waits until the broker is unfenced.
+        create(&mut clients[0], &format!("on{id}"), &[id]);
+    }
+    create(&mut clients[0], "one", &[1, 2, 3]);
+    create(&mut clients[1], "two", &[2, 1, 3]);
+    nodes[2].freeze();
+    // One of the two is or becomes the active controller, and must ask the other for its epoch.
+    for (client, topic) in clients.iter_mut().zip(["one", "two"]) {
+        assert_eq!(wait_for(|| latest_offset(client, topic)), 0);
+    }
+    nodes[1].freeze();
+    wait_for(|| {
+        latest_offset(&mut clients[0], "one")
+            .is_none()
+            .then_some(())
+    });
 }

@@ -1,5 +1,6 @@
 //! Examples of each transition. `world` checks the lease against a model of the controllers.
 
+mod confirmation;
 mod world;
 
 use super::*;

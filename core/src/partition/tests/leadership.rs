@@ -19,12 +19,17 @@ const TICK: Duration = Duration::from_millis(10);
 struct Leader {
     partition: Partition,
     now: Now,
+    confirmed_until: Instant,
 }
 
 impl Leader {
     fn new() -> Self {
         let World { partition, now, .. } = World::empty(1, FlushPolicy::Synced);
-        let mut leader = Self { partition, now };
+        let mut leader = Self {
+            partition,
+            now,
+            confirmed_until: Instant::default(),
+        };
         leader.lead(0);
         leader
     }
@@ -63,7 +68,11 @@ impl Leader {
     }
 
     fn poll(&self, check: &mut LeadershipCheck) -> Result<bool, QueryError> {
-        let verdict = check.poll(self.now.monotonic, Ok(&self.partition))?;
+        let verdict = check.poll(
+            self.now.monotonic,
+            self.confirmed_until,
+            Ok(&self.partition),
+        )?;
         Ok(matches!(verdict, Verdict::Confirmed(_)))
     }
 }
@@ -109,6 +118,7 @@ proptest! {
                 Action::Tick => _ = leader.pass(TICK),
                 Action::Heartbeat if successor.is_none() || knows => {
                     lease_end = now.after(3 * TICK);
+                    leader.confirmed_until = now.after(TICK);
                 }
                 Action::Send(id) if successor != Some(id) || knows => network.push_back((id, now)),
                 Action::Deliver => {
@@ -116,7 +126,7 @@ proptest! {
                         leader.on_fetch(id, sent);
                     }
                 }
-                Action::Elect(id) if is_proposing || id == 2 && now >= lease_end => {
+                Action::Elect(id) if is_proposing || id == 2 && now >= leader.confirmed_until => {
                     successor = successor.or(Some(id));
                 }
                 Action::Learn(leads_again) if successor.is_some() && !knows => {
@@ -141,6 +151,7 @@ proptest! {
 #[test]
 fn pending_isr_change_needs_new_fetches_from_the_maximal_isr_despite_the_lease() {
     let mut leader = Leader::new();
+    leader.confirmed_until = Instant(u64::MAX);
     assert_eq!(leader.poll(&mut leader.begin(true)), Ok(true));
     let began = leader.pass(TICK);
     leader.on_fetch(3, began);
@@ -151,6 +162,44 @@ fn pending_isr_change_needs_new_fetches_from_the_maximal_isr_despite_the_lease()
         leader.on_fetch(replica, sent);
     }
     assert_eq!(leader.poll(&mut check), Ok(true));
+}
+
+#[test]
+fn leased_check_waits_for_either_a_confirmation_or_the_followers() {
+    for by_followers in [false, true] {
+        let mut leader = Leader::new();
+        leader.confirmed_until = leader.pass(TICK);
+        let mut check = leader.begin(true);
+        assert_eq!(leader.poll(&mut check), Ok(false));
+        let later = leader.pass(TICK);
+        match by_followers {
+            true => leader.on_fetch(2, later),
+            false => leader.confirmed_until = later,
+        }
+        leader.pass(TICK);
+        assert_eq!(leader.poll(&mut check), Ok(true));
+    }
+}
+
+#[test]
+fn only_replica_needs_no_confirmation() {
+    let mut leader = Leader::new();
+    leader.step(Input::Lead {
+        epoch: 0,
+        version: 1,
+        members: vec![(1, true)],
+    });
+    assert_eq!(leader.poll(&mut leader.begin(true)), Ok(true));
+}
+
+#[test]
+fn confirmation_does_not_complete_a_check_from_an_earlier_epoch() {
+    let mut leader = Leader::new();
+    let mut check = LeadershipCheck::new(leader.now.monotonic, true, None);
+    assert_eq!(leader.poll(&mut check), Ok(false));
+    leader.lead(2);
+    leader.confirmed_until = leader.pass(TICK);
+    assert_eq!(leader.poll(&mut check), Ok(false));
 }
 
 #[test]
@@ -171,7 +220,8 @@ fn replica_without_a_log_is_confirmed_only_as_a_leased_leader() {
         (true, QueryError::Gone, false),
         (true, QueryError::NotLeader { leader_epoch: 1 }, false),
     ] {
-        let verdict = LeadershipCheck::new(now, is_leased, Some(0)).poll(now, Err(error));
+        let verdict =
+            LeadershipCheck::new(now, is_leased, Some(0)).poll(now, now.after(TICK), Err(error));
         assert_eq!(
             matches!(verdict, Ok(Verdict::Confirmed(_))),
             is_confirmed,

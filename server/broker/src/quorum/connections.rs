@@ -55,7 +55,7 @@ impl<I: Io> Quorum<I> {
     }
 
     /// Creates an unshared connection to a controller.
-    pub(super) fn open(&self, (host, port): &(String, u16)) -> Peer<I> {
+    pub(crate) fn open(&self, (host, port): &(String, u16)) -> Peer<I> {
         let Shared { io, settings, .. } = &*self.shared;
         let name = format!("node-{}", settings.me.id);
         let (timeout, connector) = (settings.request_timeout, settings.connector.clone());

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use ottla_core::{limits::LEADER_DISCOVERY_BACKOFF, partition::ReplicaFetch};
+use ottla_client::Peer;
+use ottla_core::{limits::LEADER_DISCOVERY_BACKOFF, partition::ReplicaFetch, quorum::ReplicaKey};
 use ottla_io::Io;
 use ottla_wire::messages::{FetchRequest, fetch_response::LeaderIdAndEpoch};
 
@@ -67,7 +68,33 @@ impl<I: Io> Quorum<I> {
             log_start: 0,
             high_watermark: i64::MAX,
         };
-        // No records are expected after the log end.
+        if let Some(hint) = self.leader_hint(&peer, me, fetch).await {
+            self.check_epoch(peer.address(), &hint, log.epoch);
+            self.on_hint_from(&peer, &hint).await;
+        }
+    }
+
+    /// Asks a controller for its epoch. It rejects a fetch of epoch 0 without reading its log.
+    pub(crate) async fn epoch_of(&self, peer: &Peer<I>) -> Option<i32> {
+        let fetch = ReplicaFetch {
+            leader: -1,
+            epoch: 0,
+            offset: 0,
+            last_epoch: Some(0),
+            log_start: 0,
+            high_watermark: i64::MAX,
+        };
+        let hint = self.leader_hint(peer, NO_REPLICA, fetch).await?;
+        Some(hint.leader_epoch)
+    }
+
+    async fn leader_hint(
+        &self,
+        peer: &Peer<I>,
+        me: ReplicaKey,
+        fetch: ReplicaFetch,
+    ) -> Option<LeaderIdAndEpoch> {
+        // No records are expected.
         let bytes = FetchBytes {
             least: 0,
             of_each: 1,
@@ -75,12 +102,8 @@ impl<I: Io> Quorum<I> {
         };
         let timeout = self.settings().request_timeout;
         let build = |version| self.fetch_request(version, me, fetch, bytes, Duration::ZERO);
-        if let Ok((_, response)) = peer.call::<FetchRequest>(timeout, build).await
-            && let Some(data) = self.read_fetch_response(response)
-        {
-            self.check_epoch(peer.address(), &data.current_leader, log.epoch);
-            self.on_hint_from(&peer, &data.current_leader).await;
-        }
+        let (_, response) = peer.call::<FetchRequest>(timeout, build).await.ok()?;
+        Some(self.read_fetch_response(response)?.current_leader)
     }
 
     /// Stops this node if all voters are in epochs before `log_epoch`. `hint` is from `address`.

@@ -26,7 +26,6 @@ use ottla_core::{
         Acks, Answer, AppendError, AppendOptions, Appended, EpochEnd, FetchQuery, Fetched, Input,
         Isolation, MarkerHistory, Offsets, Origin, Partition, PartitionConfig, ProducerIdAndEpoch,
         Producers, QueryError, Ticket, TopicPartition,
-        leadership::{Confirmed, LeadershipCheck, Verdict},
     },
 };
 use ottla_io::{File, Io, OpenMode};
@@ -565,36 +564,6 @@ impl<I: Io> PartitionHandle<I> {
                 .io
                 .timeout(LOG_END_SYNC_TIMEOUT, committed)
                 .await;
-        }
-    }
-
-    /// Waits until it is certain that no other replica has become leader. A stale leader would
-    /// report an end offset below records that the new leader has acknowledged.
-    /// `is_leased` says whether the broker's lease is valid.
-    pub async fn confirm_leadership(&self, is_leased: bool) -> Result<(), QueryError> {
-        self.check_leadership(is_leased, None).await.map(|_| ())
-    }
-
-    /// Drives a [`LeadershipCheck`].
-    pub(crate) async fn check_leadership(
-        &self,
-        is_leased: bool,
-        epoch: Option<i32>,
-    ) -> Result<Confirmed, QueryError> {
-        let io = &self.hosted.io;
-        let mut now = io.now().monotonic;
-        let mut check = LeadershipCheck::new(now, is_leased && !self.is_lease_suspended(), epoch);
-        loop {
-            let verdict = {
-                let state = self.hosted.state();
-                let offline = || state.replica.offline_error();
-                check.poll(now, state.partition().ok_or_else(offline))?
-            };
-            match verdict {
-                Verdict::Confirmed(proof) => return Ok(proof),
-                Verdict::Retry(after) => io.sleep(after).await,
-            }
-            now = io.now().monotonic;
         }
     }
 

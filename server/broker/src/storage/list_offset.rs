@@ -59,8 +59,12 @@ impl<I: Io> PartitionHandle<I> {
         timeout: Option<std::time::Duration>,
         is_leased: bool,
     ) -> Result<ListedOffset, ReadError> {
-        if leadership::lookup_needs_check(spec, isolation) {
-            self.check_leadership(is_leased, None).await?;
+        if leadership::lookup_needs_check(spec, isolation)
+            && let Err(error) = self.check_leadership(is_leased, None).await
+        {
+            // As in Kafka, an error about the client's leader epoch comes first.
+            self.query(|it| it.check_online().and(it.check_readable(epoch)))?;
+            return Err(error.into());
         }
         self.find_offset(spec, isolation, epoch, timeout).await
     }

@@ -22,6 +22,7 @@ mod fingerprints;
 mod handle;
 mod hosted_partition;
 mod journal;
+mod leadership;
 mod list_offset;
 mod log_location;
 mod meters;
@@ -66,6 +67,7 @@ pub use self::{
     remote::TieredSettings,
 };
 pub(crate) use self::{
+    leadership::LeaseConfirmation,
     meters::{LogStatus, StorageLatencies, TopicTraffic},
     remote::{Cluster, Operation, PartitionTasks, Remote},
     verifications::{VerificationJob, Verifications},
@@ -164,6 +166,8 @@ struct Shared<I: Io> {
     remote: OnceLock<Arc<Remote<I>>>,
     latencies: Arc<StorageLatencies>,
     recorder: Recorder,
+    /// Unset on a standalone node.
+    confirmation: OnceLock<Arc<LeaseConfirmation>>,
     background: Mutex<Vec<Task<()>>>,
     /// They outlive the background tasks, because closing a partition may wait for its journal.
     journal_writers: Mutex<Vec<Task<()>>>,

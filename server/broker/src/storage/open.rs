@@ -77,6 +77,7 @@ impl<I: Io> Storage<I> {
             .into();
         let shared = Arc::new_cyclic(|me| Shared {
             journal_writers,
+            confirmation: Default::default(),
             recorder: start_recorder(&io, &settings, &reserves),
             latencies: Arc::default(),
             io,
