@@ -82,6 +82,23 @@ pub(crate) fn wait_until_unfenced(broker: &Process) {
 }
 
 #[test]
+fn last_broker_lists_itself_until_it_has_stopped() {
+    let dir = tempfile::tempdir().unwrap();
+    let all = [Ports::free()];
+    let node = start(dir.path(), &all, 0);
+    let mut client = Raw::connect(node.port);
+    crate::share_leader::create(&mut client, "jobs", &[1]);
+    let request = MetadataRequest::default();
+    let mut response = Some(client.call(12, &request));
+    let stopping = std::thread::spawn(move || node.terminate());
+    while let Some(metadata) = response {
+        assert_eq!(metadata.brokers.len(), 1);
+        response = client.try_call(12, &request);
+    }
+    assert!(stopping.join().unwrap().success());
+}
+
+#[test]
 fn killing_one_of_three_brokers_at_a_time_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let all: Vec<Ports> = (0..NODES).map(|_| Ports::free()).collect();

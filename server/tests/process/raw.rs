@@ -52,6 +52,17 @@ impl Raw {
         self.response::<R>(version)
     }
 
+    /// Like [`Self::call`], but returns `None` if the broker has closed the connection.
+    pub(crate) fn try_call<R: ApiRequest>(
+        &mut self,
+        version: i16,
+        request: &R,
+    ) -> Option<R::Response> {
+        let is_open = self.send(&frame(R::KEY, version, version, request))
+            && self.0.peek(&mut [0]).is_ok_and(|len| len > 0);
+        is_open.then(|| self.response::<R>(version))
+    }
+
     /// Reads only the length prefix of the next response.
     pub(crate) fn read_response_len(&mut self) -> usize {
         let mut len = [0; 4];

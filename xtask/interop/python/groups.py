@@ -152,12 +152,12 @@ def compact_offsets():
 
 
 def stop_last_broker(node: Node) -> None:
-    """Pauses the librdkafka members while the broker shuts down.
+    """Pauses the librdkafka members while a Kafka broker shuts down.
 
-    Once the last broker is fenced, its Metadata responses list no brokers, in Kafka and in Ottla. librdkafka 2.16 then
+    Once Kafka's last broker is fenced, its Metadata responses list no brokers. librdkafka 2.16 then
     discards all its broker handles, and sometimes never bootstraps again. The member keeps its partitions, but sends no
     heartbeats. See https://github.com/confluentinc/librdkafka/issues/5301."""
-    members = [it for it in PROCESSES if PROGRAMS["librdkafka"][-1] in it.args]
+    members = [it for it in PROCESSES if PROGRAMS["librdkafka"][-1] in it.args and OTTLA not in node.process.args]
     for member in members:
         member.send_signal(signal.SIGSTOP)
     try:

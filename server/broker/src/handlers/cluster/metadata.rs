@@ -4,7 +4,10 @@
 //! same response includes the topic, because this node applies a metadata change before it reports
 //! the result.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering},
+};
 
 use ottla_core::{
     controller::{is_internal, validate_topic_name},
@@ -83,8 +86,9 @@ pub async fn handle<I: Io>(
         access: &access,
         uncreatable,
     };
+    let is_stopping = broker.is_stopping.load(Ordering::Relaxed);
     let mut response = MetadataResponse {
-        brokers: view.brokers(),
+        brokers: view.brokers(is_stopping.then(|| broker.metadata.cache.node_id())),
         cluster_id: Some(broker.metadata.cache.cluster_id().clone()),
         controller_id: broker.metadata.cache.node_id(),
         topics: view.topics(requested),
@@ -173,8 +177,12 @@ impl View<'_> {
             .collect()
     }
 
-    fn brokers(&self) -> Vec<MetadataResponseBroker> {
-        let shown = self.image.alive_brokers().filter_map(|broker| {
+    /// The unfenced brokers, or else the one that is `stopping`. After an empty list, librdkafka
+    /// discards its brokers and may never connect again.
+    fn brokers(&self, stopping: Option<i32>) -> Vec<MetadataResponseBroker> {
+        let last = stopping.filter(|_| self.image.alive_brokers().next().is_none());
+        let last = last.and_then(|id| self.image.broker(id));
+        let shown = self.image.alive_brokers().chain(last).filter_map(|broker| {
             let endpoint = broker.endpoint(self.listener)?;
             Some(MetadataResponseBroker {
                 node_id: broker.id,
