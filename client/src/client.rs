@@ -19,7 +19,7 @@ use std::{
 use ottla_core::time::Instant;
 use ottla_io::Io;
 use ottla_wire::{ApiRequest, Str};
-use tokio::sync::Mutex as AsyncMutex;
+use tokio::sync::{Mutex as AsyncMutex, Notify};
 
 use self::topics::Interest;
 use crate::{
@@ -161,6 +161,35 @@ struct MetadataCache {
     metadata: Mutex<Arc<Metadata>>,
     interest: Mutex<Interest>,
     refresh: AsyncMutex<Refresh>,
+    broker_removed: Notify,
+}
+
+impl MetadataCache {
+    /// Wakes the connection attempts if `next` lacks a broker of `previous`.
+    fn on_refresh(&self, previous: &Metadata, next: &Metadata) {
+        if previous
+            .brokers
+            .keys()
+            .any(|id| !next.brokers.contains_key(id))
+        {
+            self.broker_removed.notify_waiters();
+        }
+    }
+
+    /// Completes when a broker that is listed now no longer is.
+    async fn wait_for_removal(&self, node: i32) {
+        let is_listed = || lock(&self.metadata).brokers.contains_key(&node);
+        if !is_listed() {
+            return std::future::pending().await;
+        }
+        loop {
+            let removed = self.broker_removed.notified();
+            if !is_listed() {
+                return;
+            }
+            removed.await;
+        }
+    }
 }
 
 /// A slot for each broker and connection kind used so far.
@@ -440,7 +469,13 @@ impl<I: Io> Client<I> {
         }
         self.io.sleep_until(slot.retry_at).await;
         let (host, port) = self.address(node)?;
-        match Connection::open(&self.io, &host, port, &self.shared.connection).await {
+        // A fenced broker may never respond, and its partitions have other leaders.
+        let opened = tokio::select! {
+            biased;
+            opened = Connection::open(&self.io, &host, port, &self.shared.connection) => opened,
+            () = self.shared.cache.wait_for_removal(node) => Err(ConnectError::UnknownNode { node }),
+        };
+        match opened {
             Ok(connection) => {
                 *slot = Slot {
                     connection: Some(connection.clone()),
@@ -581,6 +616,31 @@ mod tests {
             client.address(2)
         });
         assert_eq!(found.unwrap(), Ok(("new".to_owned(), 3)));
+    }
+
+    #[test]
+    fn connection_attempt_ends_when_the_metadata_drops_its_broker() {
+        use ottla_io::net::{Listener as _, Net as _};
+        use ottla_wire::messages::{ApiKey, MetadataResponse};
+
+        real::run(|io| async move {
+            let silent = io.net().listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+            let port = mock_broker::start(&io, &[(ApiKey::Metadata, 7)], |received| {
+                received.respond(&MetadataResponse {
+                    brokers: mock_broker::single_broker(1, received.port),
+                    ..Default::default()
+                })
+            })
+            .await;
+            let client = client_with_brokers(io, &[1, 2], silent.local_addr().unwrap().port());
+            client.update_broker_address(1, &"127.0.0.1".into(), port.into());
+            let attempt = client.connection(2, ConnectionKind::Main);
+            let refresh = client.refresh_metadata(client.metadata().version);
+            let (attempt, refresh) = futures_util::future::join(attempt, refresh).await;
+            assert_eq!(refresh.unwrap().brokers.len(), 1);
+            assert_eq!(attempt.err(), Some(ConnectError::UnknownNode { node: 2 }));
+        })
+        .unwrap();
     }
 
     #[test]

@@ -213,9 +213,8 @@ fn check_run(
         && outage.lasted > max
     {
         let (partition, lasted) = (&outage.partition, outage.lasted);
-        let detail = format!(
-            "{partition} acknowledged nothing for {lasted:.0?}, expected at most {max:.0?}"
-        );
+        let detail =
+            format!("{partition} acknowledged nothing for {lasted:.1?}, expected at most {max:?}");
         violations.push(Violation::new("expect", detail));
     }
     for event in recording.events() {

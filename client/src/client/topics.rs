@@ -127,6 +127,7 @@ impl<I: Io> Client<I> {
                     Arc::clone(&metadata)
                 };
                 lock(&self.shared.cache.interest).on_metadata(&refreshed);
+                self.shared.cache.on_refresh(&cached, &refreshed);
                 Ok(refreshed)
             }
             Err(error) => {
