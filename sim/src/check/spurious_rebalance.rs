@@ -12,7 +12,7 @@ pub(super) const PROMISE: &str =
 
 pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
     let grown = generations_with_new_partitions(history);
-    let mut quiet = None;
+    let (mut quiet, mut joined) = (None, BTreeSet::new());
     let mut findings = Vec::new();
     for (index, work) in history.work.iter().enumerate() {
         match work {
@@ -21,10 +21,15 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
                 group,
                 consumer,
                 generation,
+                partitions,
                 ..
             } => {
+                // An eager member revokes its partitions before it joins the next generation.
+                let is_revocation =
+                    !joined.insert((group, consumer, *generation)) && partitions.is_empty();
+                let generation = *generation + i32::from(is_revocation);
                 if let Some(since) = quiet
-                    && !grown.contains(&(&**group, *generation))
+                    && !grown.contains(&(&**group, generation))
                 {
                     let detail = format!(
                         "consumer {consumer} joined generation {generation} of {group}, but nothing required a rebalance"
@@ -77,6 +82,20 @@ mod tests {
         };
         assert_eq!(count_findings(check, work(true, false), vec![]), 1);
         assert_eq!(count_findings(check, work(false, false), vec![]), 0);
+    }
+
+    #[test]
+    fn revocation_belongs_to_the_next_generation() {
+        let rejoined = |partitions: &[i32]| {
+            vec![
+                assigned(1, 4, &[0]),
+                WorkloadEvent::Quiet(true),
+                assigned(1, 4, &[]),
+                assigned(1, 5, partitions),
+            ]
+        };
+        assert_eq!(count_findings(check, rejoined(&[0, 1]), vec![]), 0);
+        assert_eq!(count_findings(check, rejoined(&[0]), vec![]), 2);
     }
 
     #[test]
