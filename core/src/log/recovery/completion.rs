@@ -9,10 +9,14 @@
 //! | the snapshot lacks, or has with an earlier batch or epoch | is taken from the batches |
 //! | the same, with a transaction that began before compacted or missing offsets | the same, but without the transaction: its marker may be gone |
 //! | the snapshot has | stays |
+//!
+//! The whole snapshot is discarded if an entry's last offset belongs to another batch. With such an
+//! entry, the producer's next batch could be acknowledged as a duplicate.
 
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
 use bytes::Bytes;
+use ottla_wire::records::BatchHeader;
 
 use super::{Pass, Phase, PhaseOutcome, Recovery, replay};
 use crate::{
@@ -32,11 +36,23 @@ pub(super) struct Completion {
     offset: i64,
     contents: Bytes,
     entries: Vec<(i64, ProducerEntry)>,
+    /// The producer id and last sequence number of each entry, by its last offset.
+    last_batches: BTreeMap<i64, (i64, i32)>,
     at: usize,
     scan: Option<Scan>,
     replayed: Producers,
     /// The last run of offsets in which no batch is missing or empty.
     contiguous: core::ops::Range<i64>,
+}
+
+impl Completion {
+    fn is_contradicted_by(&self, header: &BatchHeader) -> bool {
+        let own = (header.producer_id, header.last_sequence());
+        let later = self.last_batches.range(header.base_offset..);
+        let mut named = later.take_while(|it| *it.0 <= header.last_offset());
+        // An empty batch may only mark the start of a leader epoch.
+        header.records_count > 0 && named.any(|it| it != (&header.last_offset(), &own))
+    }
 }
 
 fn is_behind(entry: &ProducerEntry, replayed: &ProducerEntry) -> bool {
@@ -68,7 +84,12 @@ impl Recovery {
         let segments = self.segments.iter();
         let expired =
             segments.take_while(|it| !it.rebuild && it.segment.largest.timestamp < expired_before);
+        let last_batches = entries.iter().filter_map(|(id, entry)| {
+            let batch = entry.last_batch()?;
+            Some((batch.last_offset, (*id, batch.last_sequence)))
+        });
         Phase::Completion(Box::new(Completion {
+            last_batches: last_batches.collect(),
             offset,
             contents,
             entries,
@@ -107,7 +128,9 @@ impl Recovery {
                 }
                 Scanned::Batch { header, .. } if header.base_offset >= offset => break,
                 Scanned::Batch { header, bytes, .. } => {
-                    if self.disproves_snapshot(&header, offset, &state.entries) {
+                    if self.disproves_snapshot(&header, offset, &state.entries)
+                        || state.is_contradicted_by(&header)
+                    {
                         return self.discard_snapshot(offset, out);
                     }
                     self.bytes_checked += bytes.len() as u64;

@@ -71,6 +71,21 @@ proptest! {
             fixture.check();
         }
     }
+
+    #[test]
+    fn foreign_snapshot_leaves_no_producer_ahead_of_the_log(
+        own in prop::collection::vec(1..4_i64, 0..8),
+        other in prop::collection::vec(1..4_i64, 0..8),
+        clean: bool,
+    ) {
+        let (mut fixture, name) = (closed(&own), FileName::ProducerSnapshot(END).to_string());
+        *fixture.disk.bytes_mut(&name) = closed(&other).disk.bytes(&name).to_vec();
+        start(&mut fixture, clean);
+        for id in 1..4 {
+            let next = fixture.log.producers().get(id).map_or(0, |it| it.last_sequence() + 1);
+            prop_assert_eq!(next as usize, own.iter().filter(|it| **it == id).count());
+        }
+    }
 }
 
 #[test]
