@@ -16,10 +16,10 @@
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
 use bytes::Bytes;
-use ottla_wire::records::BatchHeader;
 
 use super::{Pass, Phase, PhaseOutcome, Recovery, replay};
 use crate::{
+    batch::BatchHeader,
     limits::PRODUCERS_PER_PARTITION_MAX,
     log::{
         Effect, FileName, ProducerEntry, Producers,
