@@ -209,10 +209,16 @@ impl Bench {
         let recording = self.world.recorder().lock();
         let broker = self.server.node().id();
         let (mut cost, mut rolled) = (IoCost::default(), false);
+        let mut last_sync = None;
         for event in recording.events()[from..]
             .iter()
             .filter(|event| event.node == broker)
         {
+            // A `syncfs` is one operation, with an event for each file.
+            let sync = matches!(event.what, EventKind::DiskSync { .. }).then_some(event.at);
+            if std::mem::replace(&mut last_sync, sync) == sync && sync.is_some() {
+                continue;
+            }
             cost.bytes += match &event.what {
                 EventKind::DiskWrite { len, .. } | EventKind::DiskRead { len, .. } => *len,
                 EventKind::DiskSync { .. } | EventKind::DiskTruncate { .. } => 0,
