@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::harness::Harness;
 use crate::{
     event::{RecordLog, TopicPartition, batches},
+    scenario::FaultKind,
     server::Server,
 };
 
@@ -12,6 +13,21 @@ use crate::{
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Harness {
+    /// How much later `min.compaction.lag.ms` can end. A broker that starts with a slow clock takes
+    /// its correction for a jump, and keeps counting from the earlier time (`core/src/expiry.rs`).
+    fn lag_from_slow_clocks(&self, partition: &TopicPartition) -> Duration {
+        let has_lag = self.scenario().topics.iter().any(|it| {
+            let lag = it.config.get("min.compaction.lag.ms");
+            it.name == partition.name() && lag.is_some_and(|it| it != "0")
+        });
+        let skews = self.scenario().faults.iter().filter(|it| {
+            let is_target = |server: &Server| *server.node().name() == *it.node;
+            has_lag && it.fault == FaultKind::ClockSkew && self.servers().iter().any(is_target)
+        });
+        let behind = skews.filter_map(|it| Some(it.with.ahead_ms?.min(0).unsigned_abs()));
+        Duration::from_millis(behind.sum())
+    }
+
     /// Waits until no key occurs twice in the sealed segments of a log that is cleaned at any
     /// dirty ratio.
     pub(super) async fn wait_for_compaction(&self) {
@@ -30,6 +46,7 @@ impl Harness {
         let clock = self.world().clock();
         let deadline = clock.now() + COMPACTION_TIMEOUT.as_nanos() as u64;
         for partition in self.keyed_partitions().into_iter().filter(is_eager) {
+            let deadline = deadline + self.lag_from_slow_clocks(&partition).as_nanos() as u64;
             for server in self.servers() {
                 while let Some(offset) = first_superseded(server, &partition) {
                     if clock.now() > deadline {
