@@ -50,7 +50,7 @@ impl FuzzOptions {
 /// The result for one mutant.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Verdict {
-    /// The mutant does not match the source. Holds the reason.
+    /// The mutant does not match the source, or its seed fails without it. Holds the reason.
     NotApplied(String),
     /// The mutant does not compile. Holds the first compiler error.
     NotBuilt(String),
@@ -241,6 +241,10 @@ pub(super) fn find_failure(
     let Some((seed, seeds, scenario, invariants)) = found else {
         return Ok(Verdict::Survived { seeds, seconds });
     };
+    if fails_without_mutant(tree, simulator, mutant, (scenario, seed))? {
+        let reason = format!("seed {seed} fails without the mutant too; fix that first");
+        return Ok(Verdict::NotApplied(reason));
+    }
     let mut passed_scenarios = Vec::new();
     if scenario.is_none() {
         // The mutant's own scenario, if it has one, did not fail.
@@ -278,6 +282,40 @@ pub(super) fn find_failure(
     }))
 }
 
+/// The control run. It needs a build in which the mutant can be switched off.
+fn fails_without_mutant(
+    tree: &Tree,
+    simulator: &Executable,
+    mutant: &Mutant,
+    (scenario, seed): (Option<&PathBuf>, u64),
+) -> Result<bool, Failure> {
+    let mut control = simulator.clone();
+    if control.number.take().is_none() {
+        return Ok(false);
+    }
+    if let Some(scenario) = scenario {
+        return Ok(!run_seed(tree, &control, scenario, seed)?.is_empty());
+    }
+    let mut fuzzing = fuzz_command(tree, &control, mutant, (seed, 1));
+    Ok(first_failure(&output_of(&mut fuzzing)?).is_some())
+}
+
+fn fuzz_command(
+    tree: &Tree,
+    simulator: &Executable,
+    mutant: &Mutant,
+    (from, count): (u64, u64),
+) -> Command {
+    let mut command = simulator.command(tree);
+    command.args(["fuzz", "--no-mutations", "--from", &from.to_string()]);
+    command.args(["--seeds", &count.to_string()]);
+    command.arg(match mutant.cluster {
+        true => "--cluster",
+        false => "--single",
+    });
+    command
+}
+
 /// Fuzzes without mutations, so that a failure has a seed. Returns it and the violated invariants.
 fn run_seeds(
     tree: &Tree,
@@ -287,14 +325,8 @@ fn run_seeds(
     fuzz: &FuzzOptions,
 ) -> Result<Option<(u64, Vec<String>)>, Failure> {
     let hint = mutant.first_seed.filter(|seed| *seed <= seeds);
-    for (from, count) in hint.map(|seed| (seed, 1)).into_iter().chain([(1, seeds)]) {
-        let mut fuzzing = simulator.command(tree);
-        fuzzing.args(["fuzz", "--no-mutations", "--from", &from.to_string()]);
-        fuzzing.args(["--seeds", &count.to_string()]);
-        fuzzing.arg(match mutant.cluster {
-            true => "--cluster",
-            false => "--single",
-        });
+    for range in hint.map(|seed| (seed, 1)).into_iter().chain([(1, seeds)]) {
+        let mut fuzzing = fuzz_command(tree, simulator, mutant, range);
         if let Some(jobs) = fuzz.jobs {
             fuzzing.args(["--jobs", &jobs.to_string()]);
         }
