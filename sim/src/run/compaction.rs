@@ -21,7 +21,7 @@ impl Harness {
             it.name == partition.name() && lag.is_some_and(|it| it != "0")
         });
         let skews = self.scenario().faults.iter().filter(|it| {
-            let is_target = |server: &Server| *server.node().name() == *it.node;
+            let is_target = |server: &Server| **server.node().name() == *it.node;
             has_lag && it.fault == FaultKind::ClockSkew && self.servers().iter().any(is_target)
         });
         let behind = skews.filter_map(|it| Some(it.with.ahead_ms?.min(0).unsigned_abs()));
