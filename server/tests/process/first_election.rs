@@ -5,7 +5,8 @@ use std::net::TcpStream;
 use ottla_wire::{
     Uuid,
     messages::{
-        FetchRequest,
+        BeginQuorumEpochRequest, FetchRequest,
+        begin_quorum_epoch_request::{PartitionData, TopicData},
         fetch_request::{FetchPartition, FetchTopic},
     },
 };
@@ -48,4 +49,20 @@ fn starting_voter_enters_the_epoch_of_a_voters_fetch_but_not_of_an_observers() {
     epoch_after_fetch(9, 20);
     let epoch = wait_for(|| Some(epoch_after_fetch(2, 7)).filter(|it| *it > 0));
     assert_eq!(epoch, 7);
+    // The first election lasts beyond the news of a leader that never responds.
+    let announcement = BeginQuorumEpochRequest {
+        topics: vec![TopicData {
+            topic_name: "__cluster_metadata".into(),
+            partitions: vec![PartitionData {
+                leader_id: 3,
+                leader_epoch: 8,
+                ..Default::default()
+            }],
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    Raw::connect(all[0].controllers).call(0, &announcement);
+    wait_for(|| (epoch_after_fetch(9, 0) == 8).then_some(()));
+    wait_for(|| (epoch_after_fetch(2, 12) == 12).then_some(()));
 }

@@ -91,6 +91,7 @@ impl<I: Io> Quorum<I> {
                 }
             }
             Output::Lead { epoch } => {
+                self.state().first_election = None;
                 let leader_role = self.leader_role(epoch);
                 self.publish_leader(epoch, Some(self.shared.settings.me.id), leader_role);
             }
@@ -134,7 +135,6 @@ impl<I: Io> Quorum<I> {
 
     fn publish_leader(&self, epoch: i32, id: Option<i32>, leadership: Leadership) {
         self.state().members.on_leader_change();
-        self.state().first_election.take_if(|_| id.is_some());
         let new = Leader { epoch, id };
         if *self.shared.leader.borrow() != new {
             tracing::info!(

@@ -101,7 +101,7 @@ impl<I: Io> Quorum<I> {
         generation
     }
 
-    /// Learns the epoch from a voter's fetch, until this node first knows a leader.
+    /// Learns the epoch from a voter's fetch, until this node first leads or reaches a leader.
     pub(crate) fn on_fetch_epoch(&self, by: ReplicaKey, epoch: i32) {
         let own_epoch = self.shared.leader.borrow().epoch;
         let is_later = self.voters().member(by).is_some()

@@ -212,7 +212,8 @@ struct State {
     snapshot: Option<SnapshotId>,
     mismatches: Mismatches,
     foreign: Foreign,
-    /// `None` once this node has known a leader.
+    /// `None` once this node has led, or a leader has responded to it. A leader that only another
+    /// voter or `quorum-state` names may be gone.
     first_election: Option<FirstElection>,
     /// An observer's election state, which is written once its leader is verified.
     unwritten: Option<ElectionState>,
@@ -426,6 +427,7 @@ impl<I: Io> Quorum<I> {
     /// Handles a fetch response from the leader of `epoch`. `committed` is its high watermark, if
     /// it sent one.
     fn on_leader_response(&self, epoch: i32, committed: Option<i64>) {
+        self.state().first_election = None;
         self.step(Input::LeaderAnswered {
             epoch,
             settled: committed,
