@@ -14,7 +14,7 @@ use alloc::collections::BTreeSet;
 
 use crate::time::{Duration, Instant};
 
-/// The responses to this node's pre-votes, until it first knows a leader.
+/// The responses to this node's pre-votes, until it first leads or reaches a leader.
 #[derive(Debug, Default)]
 pub struct FirstElection {
     awaited: BTreeSet<i32>,
