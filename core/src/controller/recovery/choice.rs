@@ -194,10 +194,20 @@ fn compare(mut logs: Vec<Reported<'_>>, copies: usize) -> Option<Reported<'_>> {
         (logs.iter()).partition(|(_, log)| log.last_epoch() == base.last_epoch());
     let is_committed =
         |side: &[Reported<'_>]| side.iter().any(|it| it.1.high_watermark > divergence);
+    let complete = |side: &[Reported<'_>]| side.iter().filter(|it| it.0.was_complete).count();
     let prefers_newer = match () {
         () if is_committed(&newer) => true,
         () if is_committed(&older) => false,
         () if older.len() < copies => true,
+        // The older side may be a deposed leader and an older copy of its follower.
+        () if copies <= 1
+            && older.len() > 1
+            && newer.len() == 1
+            && complete(&newer) == 1
+            && complete(&older) < 2 =>
+        {
+            return None;
+        }
         () if older.len() > 1 && newer.len() == 1 => false,
         () if newer.iter().any(|(it, _)| it.was_complete) => true,
         () if newer.len() > 1 => return None,

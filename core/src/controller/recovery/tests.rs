@@ -112,6 +112,15 @@ fn unclean_election_takes_a_log_with_a_gap_only_if_no_other_has_those_records() 
 }
 
 #[test]
+fn deposed_leader_and_restored_follower_do_not_outvote_a_complete_replica() {
+    use Knowledge::*;
+    let (restored, current, deposed) = (log(&[0, 0]), log(&[0, 1]), log(&[0, 0, 0]));
+    let replicas = [Log(&restored), Log(&current), Log(&deposed)];
+    assert_eq!(winner(&replicas, 2, 1), None);
+    assert_eq!(winner(&replicas, 3, 1), Some(2));
+}
+
+#[test]
 fn stale_tail_does_not_restore_deleted_records() {
     use Knowledge::*;
     let (current, stale) = (
