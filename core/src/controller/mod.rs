@@ -209,7 +209,11 @@ impl Controller {
         let sampled = crate::probe::ENABLED.then(|| (self.abstract_state(), probe::kind(&input)));
         self.recovery.advance(now.monotonic);
         match input {
-            Input::Replay { offset, record } => self.writer.replay(offset, record)?,
+            Input::Replay { offset, record } => {
+                self.writer.replay(offset, record, |image, record| {
+                    self.recovery.track_departures(image, record)
+                })?;
+            }
             Input::BecameLeader {
                 epoch,
                 log_end,
@@ -298,7 +302,7 @@ impl Controller {
         self.append_activation_records(out)?;
         self.sessions = sessions::Sessions::open(self.cluster(), now, self.writer.next_offset());
         self.leases = leases::Leases::starting_at(self.image(), now, log_end);
-        self.recovery = recovery::Recovery::starting_at(now.monotonic);
+        self.recovery.activate(now.monotonic);
         self.elections = PeriodicElections::starting_at(now.monotonic);
         Ok(())
     }
@@ -463,6 +467,7 @@ impl Controller {
         writer.append(records, reply, out, |image, record, offset| {
             leases.track_deposed_leader(image, record, offset, recovery.now());
             recovery.track_complete_replicas(image, record);
+            recovery.track_departures(image, record);
         })
     }
 

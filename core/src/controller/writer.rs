@@ -102,10 +102,12 @@ impl RecordWriter {
         &mut self,
         offset: i64,
         record: MetadataRecord,
+        mut before: impl FnMut(&MetadataImage, &MetadataRecord),
     ) -> Result<(), ReplayError> {
         let image = &mut self.image;
         let mut ignored = MetadataDelta::default();
         self.transactions.feed(offset, record, |record| {
+            before(image, record);
             image.replay(record, &mut ignored).map(|_| ())
         })?;
         self.next_offset = self.next_offset.max(offset + 1);

@@ -11,9 +11,9 @@
 //! | one has a disk error, and fewer than two complete ones have reported | no leader yet |
 //! | no complete one has reported, and as many as `min.insync.replicas` have no usable log | no leader |
 //! | one has a record of the last leader's epoch | logs that end before that epoch are passed over |
-//! | one has an uncommitted tail where others have deleted or tiered their records | it is passed over; no leader if it can have later committed ones |
-//! | the most complete log continues the last leader's | its replica |
-//! | it diverges from the last leader's, or from two that agree | the side that can have committed records; no leader if both can |
+//! | one may have other records where others have deleted or tiered theirs | it is passed over; no leader if it can have later committed ones |
+//! | some logs have every record that can be committed | the most complete of those |
+//! | two logs diverge, and both sides can be committed | no leader |
 //! | the last leader cannot report, and fewer than two complete ones have | the last leader, as in Kafka |
 
 use alloc::vec::Vec;
@@ -47,6 +47,8 @@ pub(super) struct Candidate<'a> {
     pub(super) is_last_leader: bool,
     /// Its last record is of the last leader's epoch, so no later leader has truncated it.
     pub(super) has_last_epoch: bool,
+    /// It has not been in the ISR in a later leader epoch than this.
+    pub(super) last_isr_epoch: i32,
     pub(super) is_electable: bool,
 }
 
@@ -91,132 +93,78 @@ pub(super) fn choose(candidates: &[Candidate<'_>], copies: usize) -> Option<i32>
         return None;
     }
     let copies = copies.saturating_sub(unknown);
-    let all = core::mem::take(&mut logs);
+    let all = logs.clone();
     let current = all.iter().filter(|it| it.0.has_last_epoch);
     let last_start = current
         .filter_map(|it| it.1.epochs.last())
         .map(|it| it.1)
         .max();
-    for it in &all {
-        let is_kept = match last_start {
-            Some(start) => it.0.has_last_epoch || it.1.start >= start && it.1.start == it.1.end,
-            None => !is_superseded(*it, &all, copies)?,
-        };
-        logs.extend(is_kept.then_some(*it));
-    }
-    let (winner, _) = confirm(compare(logs.clone(), copies)?, &logs, copies)?;
+    logs.retain(|(it, log)| match last_start {
+        Some(start) => it.has_last_epoch || log.start >= start && log.start == log.end,
+        None => covers_deleted_records(log, &all) && !lacks_committed_record(log, &all, copies),
+    });
+    drop_stale_tail(&mut logs, &all, copies);
+    let (winner, _) = most_complete(logs.iter())?;
     winner.is_electable.then_some(winner.id)
 }
 
-/// Whether `log` must give way to one that starts above its high watermark. Deleted records leave
-/// no epochs to compare, so this log may have others in their place, from a tail that was truncated
-/// later. `None` if that cannot be decided.
-fn is_superseded((own, log): Reported<'_>, logs: &[Reported<'_>], copies: usize) -> Option<bool> {
-    let others = || logs.iter().filter(|it| it.0.id != own.id);
-    let mut verdict = Some(false);
-    for (holder, other) in others().filter(|it| it.1.start > log.high_watermark) {
-        let start = other.start;
-        let epoch = log.epoch_at(start);
-        let alike = || logs.iter().filter(|it| it.1.epoch_at(start) == epoch);
-        if log.end > start && alike().count() > 1 {
-            let is_confirmed = alike().any(|it| it.0.was_complete || it.1.high_watermark >= start);
-            if !is_confirmed && copies <= 1 && holder.was_complete && other.end == start {
-                verdict = None;
-            }
-            continue;
-        }
-        let reaching = || others().filter(|it| it.1.end >= start);
-        let contradicts = |it: &Reported<'_>| {
-            let divergence = it.1.divergence_from(log).or(log.divergence_from(it.1));
-            divergence.is_some_and(|offset| offset < start)
-        };
-        let is_outvoted = reaching().count() > 1 || log.end > start && others().any(contradicts);
-        // Otherwise this replica may have committed records alone.
-        let is_refuted = copies > 1 || reaching().any(|it| it.0.was_complete);
-        if is_outvoted && is_refuted
-            || log.end == start
-            || holder.was_complete && (log.end < start || other.end == start)
-        {
-            return Some(true);
-        }
-        let agrees = |it: &Reported<'_>| it.1.epoch_at(start - 1) == log.epoch_at(start - 1);
-        if is_outvoted && !(log.end > start && reaching().any(agrees)) {
-            verdict = None;
-        }
-    }
-    verdict
+/// Whether `log` provably continues the records that others have deleted or tiered. Those leave no
+/// epochs to compare, so it may have others in their place, from a tail that was truncated later.
+fn covers_deleted_records(log: &LogSummary, logs: &[Reported<'_>]) -> bool {
+    let start = highest_start(logs);
+    let mut committed = logs.iter().filter(|it| it.1.high_watermark >= start);
+    log.start.max(log.high_watermark) >= start || committed.any(|it| log.agrees_up_to(it.1, start))
 }
 
-/// Checks `winner` against logs that agree on a record where it alone has another. It may be an
-/// older copy with a tail that was truncated later, even if that tail has the highest epoch.
-fn confirm<'a>(winner: Reported<'a>, logs: &[Reported<'a>], copies: usize) -> Option<Reported<'a>> {
-    let holders = |log: &LogSummary, offset| -> Vec<Reported<'a>> {
-        let epoch = log.epoch_at(offset);
-        let has_record = |it: &Reported<'_>| epoch.is_some() && it.1.epoch_at(offset) == epoch;
-        logs.iter().copied().filter(has_record).collect()
-    };
-    let starts = logs.iter().flat_map(|it| &it.1.epochs).map(|it| it.1);
-    for offset in starts.filter(|offset| *offset >= winner.1.high_watermark) {
-        let mut groups = logs.iter().map(|it| holders(it.1, offset));
-        if holders(winner.1, offset).len() == 1
-            && let Some(rivals) = groups.find(|group| group.len() > 1)
-        {
-            let refutes = |it: &Reported<'_>| it.0.was_complete || it.1.high_watermark > offset;
-            let is_uncommitted = copies > 1 || rivals.iter().any(refutes);
-            return compare(rivals, copies).filter(|_| is_uncommitted);
-        }
-    }
-    Some(winner)
+/// Whether one of `logs` has a record that `log` lacks, and that can be committed.
+fn lacks_committed_record(log: &LogSummary, logs: &[Reported<'_>], copies: usize) -> bool {
+    logs.iter().any(|(_, other)| {
+        let missing = log
+            .first_missing(other)
+            .filter(|offset| *offset >= highest_start(logs));
+        missing.is_some_and(|offset| can_be_committed(other, offset, logs, copies))
+    })
 }
 
-/// The log with all committed records. At least `copies` of these logs were given each of them.
-fn compare(mut logs: Vec<Reported<'_>>, copies: usize) -> Option<Reported<'_>> {
-    let last_leader = logs.iter().copied().find(|(it, _)| it.is_last_leader);
-    let complete = || most_complete(logs.iter().filter(|(it, _)| it.was_complete));
-    let Some((_, base)) = last_leader.or_else(complete) else {
-        return most_complete(logs.iter());
-    };
-    if logs.iter().filter(|it| it.1.is_ahead_of(base)).count() == 1 {
-        // A stale replica must not restore deleted records for the sake of an uncommitted tail.
-        logs.retain(|(it, log)| {
-            let is_stale = !it.was_complete && log.start < base.start;
-            !(is_stale && log.is_ahead_of(base) && log.high_watermark <= base.end)
-        });
+/// Whether the record at `offset` of `log` can be committed, if at most one of `logs` is an older
+/// copy. Neither a majority nor a later epoch refutes it: an older copy can share a deposed
+/// leader's tail, and a leader commits a tail without appending to it (Raft, figure 8).
+fn can_be_committed(log: &LogSummary, offset: i64, logs: &[Reported<'_>], copies: usize) -> bool {
+    let is_reached = |at: Option<i64>| at.is_some_and(|at| at <= offset);
+    let rivals = || (logs.iter().map(|it| it.1)).filter(|it| is_reached(it.conflict_with(log)));
+    let mut committed_rivals = rivals().filter(|it| it.high_watermark > offset);
+    if log.high_watermark > offset {
+        // Both sides are committed only after an unclean election, which gave up the older one.
+        return !committed_rivals.any(|it| it.is_ahead_of(log));
     }
-    let best = most_complete(logs.iter())?;
-    let Some(divergence) = best.1.divergence_from(base) else {
-        return Some(best);
-    };
-    // Either `base` is an older copy with a tail that was truncated later, or a leader committed
-    // that tail without appending to it (Raft, figure 8).
-    logs.retain(|(_, log)| log.end > divergence && log.last_epoch() >= base.last_epoch());
-    let (older, newer): (Vec<Reported<'_>>, Vec<_>) =
-        (logs.iter()).partition(|(_, log)| log.last_epoch() == base.last_epoch());
-    let is_committed =
-        |side: &[Reported<'_>]| side.iter().any(|it| it.1.high_watermark > divergence);
-    let complete = |side: &[Reported<'_>]| side.iter().filter(|it| it.0.was_complete).count();
-    let prefers_newer = match () {
-        () if is_committed(&newer) => true,
-        () if is_committed(&older) => false,
-        () if older.len() < copies => true,
-        // The older side may be a deposed leader and an older copy of its follower.
-        () if copies <= 1
-            && older.len() > 1
-            && newer.len() == 1
-            && complete(&newer) == 1
-            && complete(&older) < 2 =>
-        {
-            return None;
-        }
-        () if older.len() > 1 && newer.len() == 1 => false,
-        () if newer.iter().any(|(it, _)| it.was_complete) => true,
-        () if newer.len() > 1 => return None,
-        () => false,
-    };
-    match prefers_newer {
-        true => Some(best),
-        false => most_complete(older.iter()),
+    if committed_rivals.next().is_some() {
+        return false;
     }
+    // The leader of a rival's last epoch lacked the record. Only a later one can have committed it.
+    let after_rivals = rivals()
+        .filter_map(|it| it.last_epoch()?.checked_add(1))
+        .max();
+    let earliest = after_rivals.max(log.epoch_at(offset));
+    let knows_isr = logs.iter().filter(|it| it.0.was_complete).count() > 1;
+    let (others, holders): (Vec<Reported<'_>>, Vec<_>) = (logs.iter())
+        .filter(|(it, _)| Some(it.last_isr_epoch) >= earliest && (it.was_complete || !knows_isr))
+        .partition(|it| is_reached(it.1.first_missing(log)));
+    !holders.is_empty() && holders.len() + others.len().min(1) >= copies
+}
+
+/// A stale replica must not restore deleted records for the sake of an uncommitted tail.
+fn drop_stale_tail(logs: &mut Vec<Reported<'_>>, all: &[Reported<'_>], copies: usize) {
+    let Some((_, base)) = most_complete(logs.iter().filter(|it| it.0.was_complete)) else {
+        return;
+    };
+    let ahead = logs.iter().filter(|it| it.1.is_ahead_of(base)).count();
+    if ahead == 1 && !lacks_committed_record(base, all, copies) {
+        logs.retain(|(it, log)| it.was_complete || log.start >= base.start);
+    }
+}
+
+fn highest_start(logs: &[Reported<'_>]) -> i64 {
+    logs.iter().map(|it| it.1.start).max().unwrap_or(0)
 }
 
 fn most_complete<'a: 'b, 'b>(logs: impl Iterator<Item = &'b Reported<'a>>) -> Option<Reported<'a>> {

@@ -6,6 +6,9 @@
 //! they were complete, which only makes it wait for more of them.
 
 mod choice;
+mod departures;
+#[cfg(test)]
+mod model;
 mod report;
 #[cfg(test)]
 mod tests;
@@ -44,15 +47,19 @@ pub(crate) struct Recovery {
     /// The members that a partition's ISR and ELR have had since its leader's last heartbeat, if
     /// one has left. When brokers die together, the order of their fencing means nothing.
     complete: BTreeMap<(Uuid, i32), BTreeSet<i32>>,
+    departures: departures::Departures,
 }
 
 impl Recovery {
-    pub(super) fn starting_at(now: Instant) -> Self {
-        Self {
-            activated_at: now,
-            now,
-            ..Self::default()
-        }
+    pub(super) fn activate(&mut self, now: Instant) {
+        (self.activated_at, self.now) = (now, now);
+        self.reports.clear();
+        self.complete.clear();
+    }
+
+    /// Called before a record is applied to the image, also on a standby.
+    pub(super) fn track_departures(&mut self, image: &MetadataImage, record: &MetadataRecord) {
+        self.departures.track(image, record);
     }
 
     pub(super) const fn advance(&mut self, now: Instant) {
@@ -153,6 +160,9 @@ impl Elector<'_> {
                 has_last_epoch: matches!(knowledge, Knowledge::Log(log) if log.last_epoch() == last_epoch),
                 was_complete: is_last_leader || complete.is_some_and(|it| it.contains(&id)),
                 is_last_leader,
+                last_isr_epoch: (self.recovery.departures.epoch(key, id))
+                    .filter(|_| !partition.is_in_sync(id))
+                    .unwrap_or(partition.leader_epoch),
                 is_electable: is_up(id) && !is_lost,
             }
         };

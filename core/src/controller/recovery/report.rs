@@ -91,7 +91,7 @@ impl LogSummary {
     }
 
     /// An offset at which this log, which ends in a later epoch, has other records than `other`.
-    pub(super) fn divergence_from(&self, other: &Self) -> Option<i64> {
+    fn divergence_from(&self, other: &Self) -> Option<i64> {
         let &(last, last_start) = other.epochs.last()?;
         let later = self.epochs.iter().position(|(epoch, _)| *epoch > last)?;
         let start = match self.epochs[..later].last() {
@@ -99,6 +99,26 @@ impl LogSummary {
             _ => self.epochs[later].1,
         };
         (start < other.end).then_some(start)
+    }
+
+    /// Whether both logs have one leader's records up to `offset`.
+    pub(super) fn agrees_up_to(&self, other: &Self, offset: i64) -> bool {
+        let reaches = |log: &Self, epoch: i32| {
+            let next = log.epochs.iter().find(|it| it.0 > epoch);
+            log.epochs.iter().any(|it| it.0 == epoch) && next.map_or(log.end, |it| it.1) >= offset
+        };
+        (self.epochs.iter()).any(|it| reaches(self, it.0) && reaches(other, it.0))
+    }
+
+    /// An offset at which the two logs have different records.
+    pub(super) fn conflict_with(&self, other: &Self) -> Option<i64> {
+        self.divergence_from(other).or(other.divergence_from(self))
+    }
+
+    /// The offset from which this log lacks the records of `other`.
+    pub(super) fn first_missing(&self, other: &Self) -> Option<i64> {
+        self.conflict_with(other)
+            .or((self.end < other.end).then_some(self.end))
     }
 
     /// Raft's up-to-date rule. A log whose records are all deleted has only its end offset.

@@ -1,7 +1,3 @@
-use alloc::vec;
-
-use proptest::prelude::*;
-
 use super::{choice::choose, *};
 
 /// The summary of a log with one record for each of these epochs.
@@ -19,7 +15,7 @@ fn log(records: &[i32]) -> LogSummary {
 }
 
 /// The same after a restart, with the records below `start` deleted.
-fn log_from(records: &[i32], start: usize) -> LogSummary {
+pub(super) fn log_from(records: &[i32], start: usize) -> LogSummary {
     let mut summary = log(&records[start..]);
     let start = start as i64;
     summary.epochs.iter_mut().for_each(|it| it.1 += start);
@@ -35,6 +31,7 @@ fn winner(knowledge: &[Knowledge<'_>], complete: i32, copies: usize) -> Option<i
         was_complete: id < complete,
         is_last_leader: id == 0,
         has_last_epoch: false,
+        last_isr_epoch: i32::MAX,
         is_electable: true,
     };
     choose(
@@ -105,6 +102,7 @@ fn unclean_election_takes_a_log_with_a_gap_only_if_no_other_has_those_records() 
             was_complete: false,
             is_last_leader: false,
             has_last_epoch: false,
+            last_isr_epoch: i32::MAX,
             is_electable: true,
         });
         assert_eq!(choice::longest(candidates.iter()), Some(expected));
@@ -116,8 +114,28 @@ fn deposed_leader_and_restored_follower_do_not_outvote_a_complete_replica() {
     use Knowledge::*;
     let (restored, current, deposed) = (log(&[0, 0]), log(&[0, 1]), log(&[0, 0, 0]));
     let replicas = [Log(&restored), Log(&current), Log(&deposed)];
-    assert_eq!(winner(&replicas, 2, 1), None);
-    assert_eq!(winner(&replicas, 3, 1), Some(2));
+    for (complete, copies) in [(1, 1), (1, 2), (2, 1), (2, 2), (3, 1), (3, 2)] {
+        assert_eq!(winner(&replicas, complete, copies), None);
+    }
+}
+
+#[test]
+fn tail_of_a_leader_that_left_the_isr_gives_way_to_later_records() {
+    let (deposed, current) = (log(&[0, 0, 0]), log(&[0, 1]));
+    // In epoch 2 it can have led again, and committed the tail with a replica that is now restored.
+    for (left, expected) in [(0, Some(1)), (1, Some(1)), (2, None)] {
+        let replicas = [(0, &deposed, left), (1, &current, 3), (2, &current, 3)];
+        let candidates = replicas.map(|(id, log, last_isr_epoch)| Candidate {
+            id,
+            knowledge: Knowledge::Log(log),
+            was_complete: true,
+            is_last_leader: id == 2,
+            has_last_epoch: false,
+            last_isr_epoch,
+            is_electable: true,
+        });
+        assert_eq!(choose(&candidates, 2), expected);
+    }
 }
 
 #[test]
@@ -140,12 +158,16 @@ fn stale_tail_does_not_restore_deleted_records() {
 fn truncated_tail_does_not_replace_records_that_only_the_remote_log_has() {
     use Knowledge::*;
     let current = log_from(&[0, 1], 2);
-    for older in [log(&[0, 0]), log(&[0, 0, 0])] {
-        assert_eq!(
-            winner(&[Log(&older), Log(&current), Log(&current)], 3, 2),
-            Some(1)
-        );
+    for (older, complete, expected) in [(2, 3, Some(0)), (3, 2, Some(0)), (3, 3, None)] {
+        let older = log(&[0; 3][..older]);
+        let replicas = [Log(&current), Log(&current), Log(&older)];
+        assert_eq!(winner(&replicas, complete, 2), expected);
     }
+    let older = log(&[0, 0]);
+    assert_eq!(
+        winner(&[Log(&older), Log(&current), Log(&current)], 3, 2),
+        Some(1)
+    );
 }
 
 #[test]
@@ -181,59 +203,5 @@ fn reports_have_these_bytes_and_a_truncated_one_is_dropped() {
             report::decode(&[field.clone()]).unwrap().count(),
             usize::from(length >= 25)
         );
-    }
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(20_000))]
-
-    /// Three replicas append, fetch, delete, leave the ISR and change their leader. Then one may
-    /// return to an earlier state. No high watermark was checkpointed.
-    #[test]
-    fn winner_has_every_committed_record_that_two_honest_disks_hold(
-        steps in prop::collection::vec((0..7, 0..3_usize), 0..30),
-        min_isr in 1..=2_usize,
-        restored in prop::option::of((0..3_usize, any::<prop::sample::Index>())),
-        remembers_isr: bool,
-    ) {
-        let (mut logs, mut isr) = ([vec![], vec![], vec![]], [true; 3]);
-        let (mut leader, mut epoch, mut committed) = (0, 0, vec![]);
-        let mut starts = [0; 3];
-        let mut history = vec![(logs.clone(), starts)];
-        for (step, node) in steps {
-            match step {
-                0 | 1 => logs[leader].push(epoch),
-                2 | 3 => (logs[node], isr[node]) = (logs[leader].clone(), true),
-                4 if node != leader => isr[node] = false,
-                5 if isr[node] => (leader, epoch) = (node, epoch + 1),
-                6 if logs[node].starts_with(&committed) => starts[node] = committed.len(),
-                _ => {}
-            }
-            let members: Vec<_> = (0..3).filter(|it| isr[*it]).collect();
-            if members.len() >= min_isr && members.iter().all(|it| logs[*it] == logs[leader]) {
-                committed = logs[leader].clone();
-            }
-            history.push((logs.clone(), starts));
-        }
-        if let Some((node, at)) = restored {
-            while !logs.iter().all(|it| it.starts_with(&committed)) {
-                committed.pop();
-            }
-            let (old_logs, old_starts) = at.get(&history);
-            (logs[node], starts[node]) = (old_logs[node].clone(), old_starts[node]);
-        }
-        let summaries = [0, 1, 2].map(|id| log_from(&logs[id], starts[id]));
-        let candidates = [0, 1, 2].map(|id| Candidate {
-            id: id as i32,
-            knowledge: Knowledge::Log(&summaries[id]),
-            was_complete: id == leader || remembers_isr && isr[id],
-            is_last_leader: id == leader,
-            has_last_epoch: summaries[id].last_epoch() == Some(epoch),
-            is_electable: true,
-        });
-        match choose(&candidates, min_isr) {
-            Some(id) => prop_assert!(logs[id as usize].starts_with(&committed), "{id} of {candidates:?}"),
-            None => prop_assert!(min_isr == 1 && (restored.is_some() || !candidates[leader].has_last_epoch)),
-        }
     }
 }
