@@ -36,6 +36,8 @@ pub(super) struct Broker {
     pub(super) up: bool,
     /// The end offset of all its logs. `None` if it cannot report them, like Apache Kafka.
     pub(super) log_end: Option<i64>,
+    /// The leader epoch after epoch 0 in all its logs, with its start offset.
+    pub(super) later_epoch: Option<(i32, i64)>,
     pub(super) port: u16,
     last_heartbeat: Instant,
     wants_shutdown: bool,
@@ -171,11 +173,13 @@ impl Cluster {
             return Vec::new();
         };
         let topic = self.fixture.controller.image().topic("t").unwrap();
+        let mut epochs = vec![(0, 0)];
+        epochs.extend(self.brokers[&id].later_epoch);
         let log = LogSummary {
             start: 0,
             high_watermark: 0,
             end,
-            epochs: vec![(0, 0)],
+            epochs,
             is_intact: true,
             has_led: false,
         };

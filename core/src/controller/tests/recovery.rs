@@ -133,3 +133,34 @@ fn topic_with_unclean_elections_still_compares_the_logs_that_are_there() {
         assert_eq!(partition(&cluster).leader, order[2]);
     }
 }
+
+#[test]
+fn former_standby_knows_when_a_deposed_leader_left_the_isr() {
+    for (mut cluster, order) in clusters() {
+        let deposed = partition(&cluster).leader;
+        cluster.stop(deposed);
+        let second = partition(&cluster);
+        // The last leader appends nothing, so its epoch does not decide between the logs.
+        cluster.stop(second.leader);
+        let last = partition(&cluster).leader;
+        assert!(order.contains(&last));
+        cluster.brokers.values_mut().for_each(|it| it.up = false);
+
+        let fixture = &mut cluster.fixture;
+        fixture.controller = Controller::new(settings());
+        for (offset, record) in (0..).zip(fixture.log.clone()) {
+            fixture.step(Input::Replay { offset, record });
+        }
+        fixture.become_leader();
+
+        // The logs diverge at offset 5, and the deposed leader's is the longest.
+        for id in order {
+            let later_epoch = (id != deposed).then_some((second.leader_epoch, 5));
+            cluster.brokers.get_mut(&id).unwrap().later_epoch = later_epoch;
+            start(&mut cluster, id, if id == deposed { 9 } else { 6 });
+        }
+        let after = partition(&cluster);
+        assert!([second.leader, last].contains(&after.leader), "{after:?}");
+        assert_eq!(after.unclean_epoch, None);
+    }
+}
