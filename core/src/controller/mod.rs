@@ -211,7 +211,7 @@ impl Controller {
         match input {
             Input::Replay { offset, record } => {
                 self.writer.replay(offset, record, |image, record| {
-                    self.recovery.track_departures(image, record)
+                    self.recovery.track_history(image, record)
                 })?;
             }
             Input::BecameLeader {
@@ -467,7 +467,7 @@ impl Controller {
         writer.append(records, reply, out, |image, record, offset| {
             leases.track_deposed_leader(image, record, offset, recovery.now());
             recovery.track_complete_replicas(image, record);
-            recovery.track_departures(image, record);
+            recovery.track_history(image, record);
         })
     }
 

@@ -149,6 +149,11 @@ impl PartitionImage {
         self.is_unclean_election(change) && !is_automatic
     }
 
+    /// The [`PartitionImage::unclean_epoch`] of a snapshot's record.
+    pub(crate) fn unclean_epoch_of(record: &PartitionRecord) -> Option<i32> {
+        unclean_epoch(&record.unknown_tagged_fields)
+    }
+
     /// A partition with all replicas in the ISR, led by the first.
     #[cfg(test)]
     pub(crate) fn held_by(replicas: &[i32]) -> Self {
@@ -187,7 +192,7 @@ impl PartitionImage {
             recovering: record.leader_recovery_state == 1,
             leader_epoch: record.leader_epoch,
             partition_epoch: record.partition_epoch,
-            unclean_epoch: unclean_epoch(&record.unknown_tagged_fields),
+            unclean_epoch: Self::unclean_epoch_of(record),
             lost_from: super::lost_from::decode(&record.unknown_tagged_fields),
             unseen_elections: Box::new([]),
         };

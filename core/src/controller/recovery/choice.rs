@@ -10,6 +10,7 @@
 //! | one has been away for long, and not all complete ones, at least two, have reported | no leader |
 //! | one has a disk error, and fewer than two complete ones have reported | no leader yet |
 //! | no complete one has reported, and as many as `min.insync.replicas` have no usable log | no leader |
+//! | one has a record since the last unclean election | logs that end before it are ignored |
 //! | one has a record of the last leader's epoch | logs that end before that epoch are passed over |
 //! | one may have other records where others have deleted or tiered theirs | it is passed over; no leader if it can have later committed ones |
 //! | some logs have every record that can be committed | the most complete of those |
@@ -57,7 +58,11 @@ type Reported<'a> = (&'a Candidate<'a>, &'a LogSummary);
 
 /// The replica that has all committed records, if it is known and electable. Each committed record
 /// was on at least `copies` replicas. Among equals, the first candidate wins.
-pub(super) fn choose(candidates: &[Candidate<'_>], copies: usize) -> Option<i32> {
+pub(super) fn choose(
+    candidates: &[Candidate<'_>],
+    copies: usize,
+    unclean_epoch: Option<i32>,
+) -> Option<i32> {
     let has_led = |it: &&Candidate<'_>| matches!(it.knowledge, Knowledge::Log(log) if log.has_led && log.is_intact);
     if let Some(leader) = candidates.iter().find(has_led).filter(|it| it.is_electable) {
         return Some(leader.id);
@@ -92,7 +97,13 @@ pub(super) fn choose(candidates: &[Candidate<'_>], copies: usize) -> Option<i32>
     {
         return None;
     }
-    let copies = copies.saturating_sub(unknown);
+    if logs.iter().any(|it| it.1.last_epoch() >= unclean_epoch) {
+        // An earlier log has nothing more, except what that election gave up.
+        logs.retain(|(it, log)| {
+            log.last_epoch() >= unclean_epoch || it.was_complete && log.epochs.is_empty()
+        });
+    }
+    let copies = copies.saturating_sub(candidates.len() - logs.len());
     let all = logs.clone();
     let current = all.iter().filter(|it| it.0.has_last_epoch);
     let last_start = current

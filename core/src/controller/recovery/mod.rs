@@ -6,7 +6,7 @@
 //! they were complete, which only makes it wait for more of them.
 
 mod choice;
-mod departures;
+mod history;
 #[cfg(test)]
 mod model;
 mod report;
@@ -47,7 +47,7 @@ pub(crate) struct Recovery {
     /// The members that a partition's ISR and ELR have had since its leader's last heartbeat, if
     /// one has left. When brokers die together, the order of their fencing means nothing.
     complete: BTreeMap<(Uuid, i32), BTreeSet<i32>>,
-    departures: departures::Departures,
+    history: history::History,
 }
 
 impl Recovery {
@@ -58,8 +58,8 @@ impl Recovery {
     }
 
     /// Called before a record is applied to the image, also on a standby.
-    pub(super) fn track_departures(&mut self, image: &MetadataImage, record: &MetadataRecord) {
-        self.departures.track(image, record);
+    pub(super) fn track_history(&mut self, image: &MetadataImage, record: &MetadataRecord) {
+        self.history.track(image, record);
     }
 
     pub(super) const fn advance(&mut self, now: Instant) {
@@ -148,6 +148,7 @@ impl Elector<'_> {
     ) -> Comparison {
         let partition = target.partition;
         let complete = self.recovery.complete.get(&key);
+        let past = self.recovery.history.of(key);
         let candidate = |&id: &i32| {
             let is_lost = target.is_lost(id);
             // Without ELR, the last leader stays in the ISR.
@@ -160,8 +161,8 @@ impl Elector<'_> {
                 has_last_epoch: matches!(knowledge, Knowledge::Log(log) if log.last_epoch() == last_epoch),
                 was_complete: is_last_leader || complete.is_some_and(|it| it.contains(&id)),
                 is_last_leader,
-                last_isr_epoch: (self.recovery.departures.epoch(key, id))
-                    .filter(|_| !partition.is_in_sync(id))
+                last_isr_epoch: past
+                    .and_then(|it| it.departure(partition, id))
                     .unwrap_or(partition.leader_epoch),
                 is_electable: is_up(id) && !is_lost,
             }
@@ -172,7 +173,11 @@ impl Elector<'_> {
             it.is_electable || target.election == Election::Forced && is_up(it.id)
         };
         Comparison {
-            complete: choice::choose(&candidates, copies.max(1)),
+            complete: choice::choose(
+                &candidates,
+                copies.max(1),
+                past.and_then(|it| it.unclean_epoch),
+            ),
             longest: choice::longest(candidates.iter().filter(is_available)),
             is_pending: candidates
                 .iter()

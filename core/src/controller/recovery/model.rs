@@ -114,7 +114,7 @@ impl Cluster {
             last_isr_epoch: self.left[id].filter(|_| memory > 0).unwrap_or(self.epoch),
             is_electable: true,
         });
-        choose(&candidates, min_isr).map(|id| id as usize)
+        choose(&candidates, min_isr, None).map(|id| id as usize)
     }
 }
 

@@ -25,6 +25,15 @@ pub(super) fn log_from(records: &[i32], start: usize) -> LogSummary {
 
 /// Replica 0 was the last leader, and the first `complete` replicas were complete.
 fn winner(knowledge: &[Knowledge<'_>], complete: i32, copies: usize) -> Option<i32> {
+    winner_after(None, knowledge, complete, copies)
+}
+
+fn winner_after(
+    unclean_epoch: Option<i32>,
+    knowledge: &[Knowledge<'_>],
+    complete: i32,
+    copies: usize,
+) -> Option<i32> {
     let candidate = |(id, knowledge): (i32, &_)| Candidate {
         id,
         knowledge: *knowledge,
@@ -37,6 +46,7 @@ fn winner(knowledge: &[Knowledge<'_>], complete: i32, copies: usize) -> Option<i
     choose(
         &(0..).zip(knowledge).map(candidate).collect::<Vec<_>>(),
         copies,
+        unclean_epoch,
     )
 }
 
@@ -134,7 +144,7 @@ fn tail_of_a_leader_that_left_the_isr_gives_way_to_later_records() {
             last_isr_epoch,
             is_electable: true,
         });
-        assert_eq!(choose(&candidates, 2), expected);
+        assert_eq!(choose(&candidates, 2, None), expected);
     }
 }
 
@@ -203,5 +213,17 @@ fn reports_have_these_bytes_and_a_truncated_one_is_dropped() {
             report::decode(&[field.clone()]).unwrap().count(),
             usize::from(length >= 25)
         );
+    }
+}
+
+#[test]
+fn records_that_an_unclean_election_gave_up_do_not_replace_later_ones() {
+    use Knowledge::*;
+    let current = log(&[0, 1]);
+    for (start, complete) in [(0, 1), (0, 2), (3, 1), (3, 2), (5, 2)] {
+        let mut given_up = log_from(&[0; 5], start);
+        given_up.high_watermark = 5;
+        let replicas = [Log(&current), Log(&current), Log(&given_up)];
+        assert_eq!(winner_after(Some(1), &replicas, complete, 2), Some(0));
     }
 }

@@ -1,0 +1,83 @@
+//! What the metadata log says about past leader epochs. Standby controllers track it too.
+
+use alloc::collections::BTreeMap;
+
+use ottla_wire::{
+    Uuid,
+    metadata::{MetadataRecord, PartitionChangeRecord},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::metadata::{MetadataImage, PartitionImage};
+
+/// The past of one partition.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Past {
+    /// The leader epoch in which each replica left the ISR. It had no part in later commits.
+    /// A snapshot does not have these.
+    departures: BTreeMap<i32, i32>,
+    /// [`PartitionImage::unclean_epoch`], which recordings omit.
+    pub(super) unclean_epoch: Option<i32>,
+}
+
+impl Past {
+    /// `None` if the replica is in the ISR, or it is unknown when it left.
+    pub(super) fn departure(&self, partition: &PartitionImage, id: i32) -> Option<i32> {
+        // The entry of a reverted record stays until the replica really leaves.
+        (self.departures.get(&id).copied()).filter(|_| !partition.is_in_sync(id))
+    }
+
+    fn on_change(&mut self, before: &PartitionImage, change: &PartitionChangeRecord) {
+        // An election in an epoch that has not begun was reverted.
+        self.unclean_epoch.take_if(|it| *it > before.leader_epoch);
+        if before.is_requested_unclean_election(change) {
+            self.unclean_epoch = Some(before.leader_epoch + 1);
+        }
+        let isr = change.isr.as_deref().unwrap_or(&before.isr);
+        let replicas = change.replicas.as_deref().unwrap_or(&before.replicas);
+        (self.departures).extend(before.isr.iter().map(|id| (*id, before.leader_epoch)));
+        (self.departures).retain(|id, _| replicas.contains(id) && !isr.contains(id));
+    }
+}
+
+/// By topic id and partition index. Most partitions need no entry.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct History(BTreeMap<(Uuid, i32), Past>);
+
+impl History {
+    /// Called before a record is applied to the image.
+    pub(super) fn track(&mut self, image: &MetadataImage, record: &MetadataRecord) {
+        match record {
+            MetadataRecord::RemoveTopic(topic) => {
+                let keys = (topic.topic_id, 0)..=(topic.topic_id, i32::MAX);
+                while let Some((&key, _)) = self.0.range(keys.clone()).next() {
+                    self.0.remove(&key);
+                }
+            }
+            MetadataRecord::Partition(it) => self.update((it.topic_id, it.partition_id), |past| {
+                past.departures.clear();
+                past.unclean_epoch = PartitionImage::unclean_epoch_of(it);
+            }),
+            MetadataRecord::PartitionChange(it) => {
+                if let Some(before) = image.partition_by_id(it.topic_id, it.partition_id) {
+                    self.update((it.topic_id, it.partition_id), |past| {
+                        past.on_change(before, it)
+                    });
+                }
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn of(&self, key: (Uuid, i32)) -> Option<&Past> {
+        self.0.get(&key)
+    }
+
+    fn update(&mut self, key: (Uuid, i32), change: impl FnOnce(&mut Past)) {
+        let mut past = self.0.remove(&key).unwrap_or_default();
+        change(&mut past);
+        if past != Past::default() {
+            self.0.insert(key, past);
+        }
+    }
+}
