@@ -173,3 +173,35 @@ impl<I: Io> GroupMember<I> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use ottla_io::real;
+
+    use super::*;
+    use crate::{
+        load::{broker::Broker, tests::options},
+        security::Connector,
+    };
+
+    #[test]
+    fn metadata_max_age_is_capped_at_one_minute() {
+        real::run(|io| async move {
+            let broker = Broker::start(&io, 1, Vec::new()).await;
+            for (configured, used) in [(300, 60), (5, 5)] {
+                let mut options = options(&broker);
+                options.consumer.group_id = Some("loaders".into());
+                options.consumer.client.metadata_max_age = Duration::from_secs(configured);
+                let loader = Loader::new(Arc::new(options), Connector::default());
+                let member = GroupMember::new(&io, &"events".into(), &loader);
+                // A consumer has no accessor for its configuration.
+                let consumer = format!("{:?}", member.unwrap().unwrap().consumer);
+                let expected = format!("metadata_max_age: {used}s");
+                assert!(consumer.contains(&expected), "{consumer}");
+            }
+        })
+        .unwrap();
+    }
+}

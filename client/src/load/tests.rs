@@ -37,7 +37,7 @@ use crate::IsolationLevel;
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Options for a bounded load of one partition at a time.
-fn options(broker: &Broker) -> LoadOptions {
+pub(super) fn options(broker: &Broker) -> LoadOptions {
     LoadOptions {
         bootstrap: vec![format!("127.0.0.1:{}", broker.port)],
         consumer: ConsumerConfig::default(),

@@ -634,6 +634,30 @@ fn appends_are_checked_against_role_leader_epoch_and_min_isr() {
 }
 
 #[test]
+fn failed_sync_keeps_synced_records_above_the_high_watermark() {
+    let mut world = World::empty(1, FlushPolicy::Synced);
+    world.step(Input::Lead {
+        epoch: 0,
+        version: 0,
+        members: vec![(1, true), (2, true)],
+    });
+    world.append(Acks::All);
+    world.run_until_idle();
+    world.pass(BACKGROUND_SYNC_INTERVAL);
+    world.append(Acks::All);
+    // The new leader may commit the synced record before this replica learns of it.
+    world.step(Input::Follow {
+        epoch: 1,
+        leader: 2,
+    });
+    let offsets = world.partition.offsets();
+    assert_eq!((offsets.high_watermark, offsets.log_end), (0, 2));
+    assert_eq!(world.partition.durable_end(), 1);
+    world.step(Input::SyncFailed);
+    assert_eq!(world.reopen, Some(1));
+}
+
+#[test]
 fn min_isr_is_capped_at_the_replica_count() {
     let mut world = World::new(FlushPolicy::Synced);
     let needs_two = PartitionConfig {

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     batch::Origin,
     log::{
-        Cut, FileName, FileSuffix, LogConfig, Recovered, RecoveryError,
+        Cut, Effect, FileName, FileSuffix, LogConfig, Recovered, RecoveryError,
         read::{Damage, trim},
     },
 };
@@ -493,6 +493,21 @@ fn swap_files_replace_the_segments_they_span() {
         .collect();
     assert!(!left.iter().any(|name| name.ends_with(".swap")), "{left:?}");
     assert!(!left.contains(&FileName::OffsetIndex(bases[1]).to_string()));
+}
+
+#[test]
+fn swap_files_are_made_durable_before_the_segments_they_replace_are_removed() {
+    let mut fixture = filled(11);
+    // After a kill, a power loss can still undo the renames to `.swap`.
+    copy_with_suffix(&mut fixture, 0, FileSuffix::Swap);
+    let end = fixture.log.log_end();
+    fixture.recover(end, 0, false).unwrap();
+    let (repairs, old) = (&fixture.repairs, FileName::Log(0).to_string());
+    let removal = repairs
+        .iter()
+        .position(|effect| matches!(effect, Effect::Remove(names) if names.contains(&old)))
+        .unwrap();
+    assert!(repairs[..removal].contains(&Effect::SyncDir), "{repairs:?}");
 }
 
 #[test]
