@@ -105,11 +105,10 @@ impl Start {
         if !matches!(found.access, Access::Refused(_)) && !is_foreign {
             manifest.advance_log_start(local.delete_before);
         }
-        let lacks_tail = log.log_end() < entry.end && !is_disabled;
-        let needed_end = if lacks_tail {
-            entry.end
-        } else {
-            log.log_start()
+        // Local retention goes on meanwhile, up to the end of the recorded range.
+        let needed_end = match is_disabled {
+            true => log.log_start(),
+            false => log.log_start().max(entry.end),
         };
         Self {
             access: found.access,
@@ -203,6 +202,15 @@ impl Start {
         }
     }
 
+    /// Uploads start again at the first missing object whose records are still on the disk.
+    fn refill_from(&mut self, local_start: i64) {
+        let is_local = |it: &&Range<i64>| it.start >= self.expected.start && it.end > local_start;
+        if let Some(gap) = self.gaps.iter().find(is_local) {
+            self.manifest.truncate(gap.start);
+            self.gaps = self.manifest.gaps(local_start).collect();
+        }
+    }
+
     /// The first uploaded records that no object has, unless the operator has accepted that.
     fn missing(&self) -> Option<Stop> {
         let Range { start, end } = self.expected;
@@ -224,6 +232,9 @@ impl Start {
 
     pub(super) fn finish(mut self, local: &LocalLog<'_>) -> Verdict {
         let (log, is_take_over) = (local.log, self.is_take_over());
+        if log.log_end() >= self.entry.end {
+            self.refill_from(log.log_start());
+        }
         let mut shared_end = self.manifest.divergence(log).max(self.own_start);
         if let Some(stop) = self.refusal().or_else(|| self.missing()) {
             return self.stop(stop, shared_end.min(log.log_start()));

@@ -518,3 +518,46 @@ fn copy_of_a_cluster_without_a_ledger_uploads_but_deletes_nothing_before_a_take_
     assert_eq!(first_day(&cluster), Some(0));
     assert!(bucket.store.objects.is_empty());
 }
+
+#[test]
+fn local_retention_during_the_rebuilding_of_a_manifest_leaves_no_gap() {
+    for retention_at in 0..20 {
+        let (mut cluster, mut fixture, mut bucket) =
+            (Cluster::new(1), log_of(20), Bucket::default());
+        cluster.lead(&fixture, &mut bucket, 0);
+        let (batches, end) = (bucket.store.read_all(), bucket.store.manifest().end());
+        bucket.store.manifest = None;
+        let mut manager = RemoteLogManager::new(0, 1, Duration::from_secs(1));
+        let now = Now {
+            monotonic: Instant::default(),
+            wall: fixture.now,
+        };
+        for step in 0.. {
+            if step == retention_at {
+                fixture
+                    .log
+                    .advance_log_start(end, end, &mut Vec::new())
+                    .unwrap();
+            }
+            match manager.next_action(now, &cluster.local_log(&fixture)) {
+                Action::Wait | Action::Stop(..) => break,
+                action => manager.step(
+                    now.monotonic,
+                    cluster.perform(action, &fixture, &mut bucket),
+                ),
+            }
+        }
+        assert_eq!(bucket.store.read_all(), batches, "{retention_at}");
+    }
+}
+
+#[test]
+fn lost_object_of_a_lost_manifest_is_uploaded_again_from_the_disk() {
+    let (mut cluster, fixture, mut bucket) = (Cluster::new(1), log_of(20), Bucket::default());
+    cluster.lead(&fixture, &mut bucket, 0);
+    let lost = bucket.store.manifest().segments()[1];
+    bucket.store.objects.remove(&lost.name());
+    bucket.store.manifest = None;
+    assert_eq!(cluster.lead(&fixture, &mut bucket, 0), Action::Wait);
+    assert_eq!(bucket.store.read_all(), sealed_batches(&fixture));
+}
