@@ -44,6 +44,8 @@ pub enum RemoteInput {
         /// The end of the remote log.
         to: i64,
     },
+    /// The stored manifest lacks uploaded records. The disk may have their only copy.
+    Rebuilding,
 }
 
 /// What a replica needs from the store.
@@ -70,6 +72,8 @@ pub(super) struct Remote {
     stopped_in: Option<i32>,
     /// It resumes by itself once the controller records the session.
     awaits_controller: bool,
+    /// The store may lack objects of the manifest, so local retention waits for the next one.
+    is_rebuilding: bool,
     /// Tiered storage was switched since the leader's task last reported.
     is_switched: bool,
     /// The last unclean election that this log has been checked for.
@@ -109,7 +113,8 @@ impl Partition {
 
     /// The manifest, if deletions may rely on it.
     fn committed_manifest(&self) -> Option<&Arc<Manifest>> {
-        self.manifest().filter(|_| !self.has_stopped_tiering())
+        self.manifest()
+            .filter(|_| !self.has_stopped_tiering() && !self.remote.is_rebuilding)
     }
 
     /// The lost offsets below the local log.
@@ -275,6 +280,7 @@ impl Partition {
     pub(super) fn on_remote_input(&mut self, now: Now, input: RemoteInput, out: &mut Vec<Output>) {
         match input {
             RemoteInput::Committed(manifest) => self.on_manifest(now, manifest, out),
+            RemoteInput::Rebuilding => self.remote.is_rebuilding = true,
             RemoteInput::Stopped(epoch, _) | RemoteInput::Advance { epoch, .. }
                 if self.remote_task() != Some(RemoteTask::Lead(epoch)) => {}
             RemoteInput::Unrecorded(readable) => {
@@ -320,6 +326,7 @@ impl Partition {
             return;
         }
         (self.remote.stopped_in, self.remote.is_switched) = (None, false);
+        self.remote.is_rebuilding = false;
         if !self.config.remote.is_readable() {
             return;
         }

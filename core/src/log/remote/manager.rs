@@ -175,6 +175,14 @@ impl RemoteLogManager {
         }
     }
 
+    /// Whether the last action looks for objects that the stored manifest lacks. The driver then
+    /// suspends local retention first, because the session uploads again what it does not find.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_rebuilding(&self) -> bool {
+        matches!(self.state, State::Starting(_))
+    }
+
     /// The records that the leader may serve although its session is not recorded yet.
     #[doc(hidden)]
     #[must_use]

@@ -96,7 +96,7 @@ impl RemoteSegment {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
     /// The leader epoch of its writer.
-    pub(super) leader_epoch: i32,
+    pub(crate) leader_epoch: i32,
     /// Each writer starts a session, which ends all earlier ones. The first number is random, so
     /// that the objects of a lost manifest are not mistaken for leftovers of this one.
     pub(super) sessions: (u32, u32),
@@ -111,7 +111,7 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    pub(super) fn new(log_start: i64, session: u32) -> Self {
+    pub(crate) fn new(log_start: i64, session: u32) -> Self {
         Self {
             leader_epoch: -1,
             sessions: (session, session),

@@ -105,7 +105,7 @@ impl Start {
         if !matches!(found.access, Access::Refused(_)) && !is_foreign {
             manifest.advance_log_start(local.delete_before);
         }
-        // Local retention goes on meanwhile, up to the end of the recorded range.
+        // Local retention may go on until the listing, up to the end of the recorded range.
         let needed_end = match is_disabled {
             true => log.log_start(),
             false => log.log_start().max(entry.end),

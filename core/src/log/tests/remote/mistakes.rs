@@ -521,25 +521,36 @@ fn copy_of_a_cluster_without_a_ledger_uploads_but_deletes_nothing_before_a_take_
 
 #[test]
 fn local_retention_during_the_rebuilding_of_a_manifest_leaves_no_gap() {
-    for retention_at in 0..20 {
+    for (retention_at, loses_object) in (0..20).flat_map(|at| [(at, false), (at + 2, true)]) {
         let (mut cluster, mut fixture, mut bucket) =
             (Cluster::new(1), log_of(20), Bucket::default());
         cluster.lead(&fixture, &mut bucket, 0);
         let (batches, end) = (bucket.store.read_all(), bucket.store.manifest().end());
+        if loses_object {
+            let lost = bucket.store.manifest().segments()[1];
+            bucket.store.objects.remove(&lost.name());
+        }
         bucket.store.manifest = None;
+        let mut deletable_end = end;
         let mut manager = RemoteLogManager::new(0, 1, Duration::from_secs(1));
         let now = Now {
             monotonic: Instant::default(),
             wall: fixture.now,
         };
         for step in 0.. {
+            deletable_end = manager.manifest().map_or(deletable_end, |it| it.end());
             if step == retention_at {
                 fixture
                     .log
-                    .advance_log_start(end, end, &mut Vec::new())
+                    .advance_log_start(deletable_end, end, &mut Vec::new())
                     .unwrap();
             }
-            match manager.next_action(now, &cluster.local_log(&fixture)) {
+            let action = manager.next_action(now, &cluster.local_log(&fixture));
+            // With all objects present, even a retention that ignores this leaves no gap.
+            if loses_object && manager.is_rebuilding() {
+                deletable_end = 0;
+            }
+            match action {
                 Action::Wait | Action::Stop(..) => break,
                 action => manager.step(
                     now.monotonic,

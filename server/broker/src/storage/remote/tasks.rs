@@ -212,6 +212,9 @@ impl<I: Io> Job<I> {
             let Some((action, readable)) = self.next_action(&mut manager, epoch) else {
                 return;
             };
+            if manager.is_rebuilding() {
+                self.send(RemoteInput::Rebuilding);
+            }
             let (input, has_succeeded) = match action {
                 Action::Upload(started) => {
                     uploads = Some((started.len(), self.start_uploads(started)));
