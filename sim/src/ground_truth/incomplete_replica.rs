@@ -43,6 +43,10 @@ pub(super) struct Commits {
     voter_sets: Vec<Vec<i32>>,
     /// Replicas whose disk was replaced, until they hold the committed records again.
     excused: BTreeSet<((Uuid, i32), i32)>,
+    /// The end of each replica's log when it last had uncommitted records.
+    tails: BTreeMap<((Uuid, i32), i32), Committed>,
+    /// The tails that were on a replaced disk. A leader may still receive their acknowledgements.
+    removed_tails: BTreeMap<((Uuid, i32), i32), Committed>,
     /// The voter whose acknowledged metadata a restore has removed, until it has that again.
     pub(super) restored_voter: Option<i32>,
     /// The disks of clones, by node id. A clone acts as a voter while its original is down.
@@ -56,6 +60,8 @@ impl Commits {
         self.excused
             .extend(self.partitions.keys().map(|key| (*key, id)));
         self.scans.retain(|(node, _), _| *node != id);
+        let tails = self.tails.iter().filter(|((_, node), _)| *node == id);
+        self.removed_tails.extend(tails);
     }
 
     /// Whether two other replicas, or one in the ISR or the ELR, hold each partition of node `id`.
@@ -118,6 +124,13 @@ impl Commits {
             };
             let offsets = handle.offsets_if_open();
             let (start, end) = offsets.map_or((0, 0), |it| (it.log_start, it.high_watermark));
+            if let Some(end) = offsets
+                .map(|it| it.log_end)
+                .filter(|it| *it > committed.end)
+            {
+                let (id, epoch) = (broker.metadata.cache.node_id(), handle.epoch_of(end - 1));
+                self.tails.insert((key, id), Committed { end, epoch });
+            }
             if end <= committed.end {
                 // A leader forgets the epochs of deleted records. As in Kafka, a follower may then
                 // keep other records at those offsets, below its log start offset.
@@ -164,8 +177,16 @@ impl Commits {
         };
         let (isr, elr) = (&partition.isr, &partition.eligible_leader_replicas);
         for &id in isr.iter().chain(elr).filter(|_| committed.end > 0) {
+            let removed = self.removed_tails.get(&(key, id)).copied();
             if self.holds(cluster, id, dir, committed) {
                 self.excused.remove(&(key, id));
+                if removed.is_some_and(|it| it.end <= committed.end) {
+                    self.removed_tails.remove(&(key, id));
+                }
+            } else if removed
+                .is_some_and(|it| it.end >= committed.end && it.epoch >= committed.epoch)
+            {
+                // The replica held these records until its disk was replaced.
             } else if !self.excused.contains(&(key, id)) {
                 let end = committed.end;
                 let detail = format!(
