@@ -16,7 +16,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    interop,
+    interop, mutants,
     process::{Failure, output, root},
     test,
 };
@@ -26,7 +26,7 @@ usage: cargo xtask all [--list] [--resume] [--skip STEP]... [STEP...]
 
   STEP...      run only these steps; `interop` also selects every `interop-...`, and so does `test`
   --skip STEP  leave out these steps
-  --resume     leave out the steps that passed when they last ran, on any commit
+  --resume     leave out the steps and mutants that passed when they last ran, on any commit
   --list       print the steps and their commands without running them
 ";
 
@@ -63,7 +63,7 @@ fn steps() -> Vec<Step> {
         step("chaos", "chaos"),
         step("counts", "counts"),
         step("dist", "dist --no-tests"),
-        step("mutants", "mutants --no-shrink --write"),
+        step("mutants", "mutants --no-shrink --resume"),
     ]);
     steps
 }
@@ -104,6 +104,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     git.current_dir(root())
         .args(["describe", "--always", "--dirty"]);
     let commit = output(&mut git).unwrap_or_default();
+    if !options.resume && options.steps.iter().any(|step| step.0 == "mutants") {
+        mutants::forget_results()?;
+    }
     let dir = root().join("target/all");
     println!("the output of each step is in {}/STEP.log", dir.display());
     let failed = env::current_exe()

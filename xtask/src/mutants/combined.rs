@@ -51,7 +51,7 @@ pub mod __mutant {
 /// Builds the simulator and the unit tests that the `selected` mutants need. Returns the executable
 /// of each included mutant, by name.
 ///
-/// The simulator contains `all` mutants, so that another selection needs only an incremental build.
+/// Each build contains `all` mutants, so that another selection needs no new one.
 pub(super) fn build(
     tree: &Tree,
     all: &[Mutant],
@@ -60,7 +60,7 @@ pub(super) fn build(
     let (tested, simulated): (Vec<_>, Vec<_>) =
         selected.iter().cloned().partition(|it| it.test.is_some());
     let mut built = build_together(tree, all, &simulated, false)?;
-    built.append(&mut build_together(tree, &tested, &tested, true)?);
+    built.append(&mut build_together(tree, all, &tested, true)?);
     Ok(built)
 }
 
@@ -282,6 +282,18 @@ fn errors(text: &str) -> Vec<(String, usize)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{mutants::file, process::root};
+
+    #[test]
+    fn no_mutant_of_the_project_needs_a_build_of_its_own() {
+        let mut mutants = file::read_all(&root().join("mutants")).unwrap();
+        mutants.retain(|it| {
+            let source = fs::read_to_string(root().join(&it.file)).unwrap();
+            switch(&source, it, 0).is_empty()
+        });
+        let names: Vec<_> = mutants.iter().map(|it| &it.name).collect();
+        assert!(names.is_empty(), "outside any function: {names:?}");
+    }
 
     fn combined(source: &str, find: &str, replace: &str) -> String {
         let text = format!(

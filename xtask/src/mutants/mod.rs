@@ -25,7 +25,7 @@ mod unit_test;
 
 use std::{
     collections::BTreeMap,
-    fs,
+    fs, io,
     path::PathBuf,
     sync::{
         atomic::{AtomicUsize, Ordering},
@@ -71,6 +71,7 @@ build. Invariants in parentheses caught a mutant but are not the ones that its f
                  stop shrinking after N seconds (60)
   --keep         build each mutant separately, and save its simulator as target/mutants/kept/NAME
   --write        save the table in target/mutants.md, keeping the rows of mutants that did not run
+  --resume       like --write, but leave out the mutants that the table lists as caught
 ";
 
 /// The file that `--write` updates.
@@ -85,6 +86,7 @@ struct Options {
     sample_seed: Option<u64>,
     list: bool,
     write: bool,
+    resume: bool,
     fuzz: FuzzOptions,
 }
 
@@ -119,6 +121,16 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     try_all(&all, mutants, &options)
 }
 
+/// Removes the saved table, so that `--resume` runs every mutant.
+pub(crate) fn forget_results() -> Result<(), Failure> {
+    match fs::remove_file(root().join(TABLE)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(Failure::Start(TABLE.into(), error))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Loads the saved table, without the rows of mutants that have been removed.
 fn load_table(options: &Options) -> Result<Table, Failure> {
     let mut table = match fs::read_to_string(root().join(TABLE)) {
@@ -137,6 +149,12 @@ fn try_all(all: &[Mutant], mut mutants: Vec<Mutant>, options: &Options) -> Resul
     mutants.sort_by(|a, b| (&a.file, &a.name).cmp(&(&b.file, &b.name)));
     let mut table = load_table(options)?;
     let tree = Tree::open()?;
+    let save = |table: &Table| match options.write {
+        true => fs::write(root().join(TABLE), table.page())
+            .map_err(|error| Failure::Start(TABLE.into(), error)),
+        false => Ok(()),
+    };
+    mutants.retain(|mutant| !(options.resume && table.has_caught(mutant)));
     let built = match options.fuzz.keep {
         true => BTreeMap::new(),
         false => combined::build(&tree, all, &mutants)?,
@@ -150,12 +168,7 @@ fn try_all(all: &[Mutant], mut mutants: Vec<Mutant>, options: &Options) -> Resul
             uncaught.push(mutant.name.clone());
         }
         table.set(mutant, &verdict);
-        let saved = options
-            .write
-            .then(|| fs::write(root().join(TABLE), table.page()));
-        saved
-            .unwrap_or(Ok(()))
-            .map_err(|error| Failure::Start(TABLE.into(), error))
+        save(&table)
     };
     let combined = mutants
         .iter()
@@ -246,6 +259,7 @@ fn parse(arguments: &[String]) -> Result<Options, Failure> {
             "--dir" => options.dir = Some(PathBuf::from(value()?)),
             "--list" => options.list = true,
             "--write" => options.write = true,
+            "--resume" => (options.write, options.resume) = (true, true),
             "--no-shrink" => options.fuzz.no_shrink = true,
             "--shrink-seconds" => {
                 options.fuzz.shrink_seconds = Some(value().and_then(number)?);

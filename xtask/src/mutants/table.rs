@@ -30,6 +30,10 @@ type Row = [String; COLUMNS.len() - 1];
 /// Prefix of the "caught by" cell if the mutant passed all runs, or passed one of its scenarios.
 const SURVIVED: &str = "SURVIVED";
 
+fn is_caught(row: &Row) -> bool {
+    row[3].parse::<u64>().is_ok() && !row[1].starts_with(SURVIVED)
+}
+
 impl Table {
     /// Parses the rows of a saved page.
     pub(super) fn parse(page: &str) -> Self {
@@ -52,6 +56,11 @@ impl Table {
     pub(super) fn keep_only(&mut self, mutants: &[Mutant]) {
         self.rows
             .retain(|name, _| mutants.iter().any(|mutant| mutant.name == *name));
+    }
+
+    /// Whether the mutant was caught when it last ran.
+    pub(super) fn has_caught(&self, mutant: &Mutant) -> bool {
+        self.rows.get(&mutant.name).is_some_and(is_caught)
     }
 
     /// Sets a mutant's row.
@@ -133,8 +142,7 @@ impl Table {
 
     fn summary(&self) -> String {
         let number = |text: &String| text.parse::<u64>().ok();
-        let is_caught = |row: &&Row| number(&row[3]).is_some() && !row[1].starts_with(SURVIVED);
-        let caught: Vec<&Row> = self.rows.values().filter(is_caught).collect();
+        let caught: Vec<&Row> = self.rows.values().filter(|row| is_caught(row)).collect();
         let within_budget = |row: &&&Row| number(&row[3]).is_some_and(|seeds| seeds <= SEEDS);
         // Example applications have no scenario to shrink.
         let shrunk = || caught.iter().filter_map(|row| number(&row[5]));
@@ -209,6 +217,8 @@ mod tests {
         );
         let mut again = Table::parse(&page);
         assert_eq!(again, table);
+        let caught_before = ["one", "two", "new"].map(|name| again.has_caught(&mutant(name)));
+        assert_eq!(caught_before, [true, false, false]);
         again.set(&mutant("two"), &caught);
         assert!(again.text().contains("2 of 2 mutants are caught"));
         again.keep_only(&[mutant("two")]);

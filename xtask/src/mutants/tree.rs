@@ -1,8 +1,8 @@
 //! The copy of the source tree that mutants are applied to, `target/mutants/tree`.
 //!
 //! The copy has its own target directory, and a file is written only if its contents differ, so
-//! that each build is incremental. An interrupted run leaves its mutant in the copy. The next run
-//! restores the file first.
+//! that each build is incremental. Mutants stay in the copy until a build needs other ones, so a
+//! second run with the same sources builds nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +27,7 @@ pub(super) struct Tree {
 }
 
 impl Tree {
-    /// Creates the copy, or synchronizes it with the source tree.
+    /// Locks the copy.
     pub(super) fn open() -> Result<Self, Failure> {
         let dir = root().join("target").join("mutants");
         let failed = |error| Failure::Start(dir.display().to_string(), error);
@@ -39,14 +39,12 @@ impl Tree {
                 dir.display()
             )));
         }
-        let tree = Self {
+        Ok(Self {
             source: root(),
             copy: dir.join("tree"),
             target: dir.join("target"),
             _lock: lock,
-        };
-        sync(&tree.source, &tree.copy).map_err(failed)?;
-        Ok(tree)
+        })
     }
 
     /// The copy's root.
@@ -65,24 +63,18 @@ impl Tree {
             .map_err(|error| Failure::Start(file.to_owned(), error))
     }
 
-    /// Runs `action` with `files` replaced in the copy, then restores them.
+    /// Runs `action` on a copy that differs from the source tree only in `files`.
     pub(super) fn with_files<T>(
         &self,
         files: &BTreeMap<String, String>,
         action: impl FnOnce() -> T,
     ) -> Result<T, Failure> {
-        let write = |file: &str, contents: &str| {
-            fs::write(self.copy.join(file), contents)
-                .map_err(|error| Failure::Start(file.to_owned(), error))
-        };
-        for (file, contents) in files {
-            write(file, contents)?;
-        }
-        let result = action();
-        for file in files.keys() {
-            write(file, &self.original(file)?)?;
-        }
-        Ok(result)
+        let files = files
+            .iter()
+            .map(|(file, text)| (self.source.join(file), text.as_str()));
+        sync(&self.source, &self.copy, &files.collect())
+            .map_err(|error| Failure::Start(self.copy.display().to_string(), error))?;
+        Ok(action())
     }
 
     /// Runs `action` with `mutant` applied. The inner error explains why the mutant does not apply.
@@ -104,8 +96,8 @@ impl Tree {
     }
 }
 
-/// Makes `to` an exact copy of `from`.
-fn sync(from: &Path, to: &Path) -> io::Result<()> {
+/// Makes `to` a copy of `from`, with other contents for the files in `replaced`.
+fn sync(from: &Path, to: &Path, replaced: &BTreeMap<PathBuf, &str>) -> io::Result<()> {
     fs::create_dir_all(to)?;
     let mut copied = BTreeSet::new();
     for entry in fs::read_dir(from)? {
@@ -119,9 +111,12 @@ fn sync(from: &Path, to: &Path) -> io::Result<()> {
         }
         let (source, copy) = (entry.path(), to.join(&name));
         if entry.file_type()?.is_dir() {
-            sync(&source, &copy)?;
+            sync(&source, &copy, replaced)?;
         } else {
-            let contents = fs::read(&source)?;
+            let contents = match replaced.get(&source) {
+                Some(text) => text.as_bytes().to_vec(),
+                None => fs::read(&source)?,
+            };
             if fs::read(&copy).ok().as_ref() != Some(&contents) {
                 fs::write(&copy, contents)?;
             }
@@ -153,18 +148,21 @@ mod tests {
             fs::create_dir_all(path.parent().expect("the path has a parent")).expect("a directory");
             fs::write(path, text).expect("a file");
         };
-        write(from.join("a.rs"), "same");
+        write(from.join("a.rs"), "original");
         write(from.join("b/c.rs"), "new");
         write(from.join("target/x"), "built");
         write(to.join("a.rs"), "same");
         write(to.join("b/c.rs"), "old");
         write(to.join("gone/d.rs"), "old");
         let before = fs::metadata(to.join("a.rs")).and_then(|file| file.modified());
-        sync(&from, &to).expect("the sync succeeds");
+        let replaced = BTreeMap::from([(from.join("a.rs"), "same")]);
+        sync(&from, &to, &replaced).expect("the sync succeeds");
         let after = fs::metadata(to.join("a.rs")).and_then(|file| file.modified());
         assert_eq!(before.expect("a time"), after.expect("a time"));
         assert_eq!(fs::read(to.join("b/c.rs")).expect("it exists"), b"new");
         assert!(!to.join("gone").exists() && !to.join("target").exists());
+        sync(&from, &to, &BTreeMap::new()).expect("the sync succeeds");
+        assert_eq!(fs::read(to.join("a.rs")).expect("it exists"), b"original");
         fs::remove_dir_all(dir).expect("the directory is removed");
     }
 }
