@@ -46,7 +46,7 @@ const SEEDS_DIVISOR: u32 = 10;
 
 /// The simulator's unit tests are a second build of the whole crate, and need less time to run
 /// unoptimized than to optimize.
-const UNOPTIMIZED: &str = "--config=profile.sim.package.ottla-sim.opt-level=0";
+pub(crate) const UNOPTIMIZED: &str = "--config=profile.sim.package.ottla-sim.opt-level=0";
 
 /// The scenarios that need `--full`. Each takes over ten seconds, and together they take half of
 /// the time of all.

@@ -14,6 +14,7 @@ use crate::{
     paths::InteropPaths,
     process::{Failure, apt_get, run},
     sim,
+    test::UNOPTIMIZED,
 };
 
 /// The seed of the scenario that the browser displays.
@@ -65,7 +66,7 @@ impl InteropPaths {
             .status()
             .map_err(failed)?;
         run(sim::cargo("test")
-            .args(["--quiet", "--package", "ottla-sim", "--lib"])
+            .args(["--quiet", "--package", "ottla-sim", "--lib", UNOPTIMIZED])
             .arg("write_fixture_page_for_the_browser_test")
             .args(["--", "--ignored"])
             .env("OTTLA_PICTURE", &pages[1])
