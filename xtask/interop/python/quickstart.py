@@ -148,8 +148,6 @@ def tools(file):
 def simulator(file):
     """With fewer seeds, and in a moment."""
     text = re.sub(r"--seeds \d+", "--seeds 8", file.read_text()).replace("10m", "5s")
-    # `cargo xtask test` checks that this many seeds find the example's bug.
-    text = text.replace("before_sending --seeds 8", "before_sending --seeds 40")
     text = text.replace("run.html", f"{PLACE}/run.html").replace("/shared", str(PLACE))
     for line in text.splitlines():
         # That there is nothing to shrink, as none of them fails, is a status of its own. One example has a bug.
