@@ -69,6 +69,8 @@ struct TieredLog {
     restored_end: i64,
     /// When each object was truncated from the remote log.
     truncated: BTreeMap<String, u64>,
+    /// The segments that an operator has removed: the end offset, by node and base offset.
+    removed: BTreeMap<(NodeId, i64), i64>,
 }
 
 impl TieredLog {
@@ -98,6 +100,17 @@ impl TieredLog {
 
     fn remote_end(&self) -> i64 {
         self.manifest.as_ref().map_or(0, Manifest::end)
+    }
+
+    /// The first offset that the store has not had, and that no operator has taken from `node`.
+    fn first_required(&self, node: NodeId) -> i64 {
+        let mut first = self.remote_end().max(self.restored_end);
+        for (&(on, base), &end) in &self.removed {
+            if on == node && (base..end).contains(&first) {
+                first = end;
+            }
+        }
+        first
     }
 
     fn replace_manifest(&mut self, next: Manifest, now: u64) {
@@ -300,6 +313,13 @@ fn parse(name: &str) -> Option<(PartitionKey, &str, &str)> {
     ))
 }
 
+/// The partition directory's name and the base offset, if `path` is a segment.
+fn segment_at(path: &str) -> Option<(&str, i64)> {
+    let mut parts = path.strip_suffix(".log")?.rsplit('/');
+    let base = parts.next()?.parse().ok()?;
+    Some((parts.next()?, base))
+}
+
 impl GroundTruth {
     /// The store has written or deleted an object.
     pub(super) fn check_object(
@@ -328,6 +348,19 @@ impl GroundTruth {
         }
     }
 
+    /// An operator has removed `path` from a node's disk. The node did not delete those records.
+    pub(crate) fn on_file_removed(&mut self, node: NodeId, disk: &DiskDevice, path: &str) {
+        let Some((dir, base)) = segment_at(path) else {
+            return;
+        };
+        let paths = disk.paths();
+        let segments = paths.iter().filter_map(|it| segment_at(&it.0));
+        let next = segments.filter(|it| it.0 == dir && it.1 > base).min();
+        for log in self.tiers.logs.values_mut().filter(|it| it.dir == dir) {
+            log.removed.extend(next.map(|it| ((node, base), it.1)));
+        }
+    }
+
     /// Updates the models from a broker's replicas, and checks what those have deleted.
     pub(super) fn check_local_tier(&mut self, id: i32, broker: &Broker<SimIo>) {
         let Some(server) = self
@@ -350,7 +383,7 @@ impl GroundTruth {
                 log.extend(node.disk(), offsets.high_watermark);
             }
             let (dir, start, end) = (&log.dir, offsets.log_start, log.remote_end());
-            if start > end.max(log.restored_end) {
+            if start > log.first_required(node.id()) {
                 let detail = format!(
                     "{dir} starts at offset {start} on broker {id}, but the remote log ends at {end}"
                 );
@@ -386,5 +419,22 @@ impl GroundTruth {
         lagging
             .or_else(leaked)
             .map(|detail| (UNFINISHED_TIERING.0, detail))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removed_segment_accounts_only_for_its_own_offsets_on_its_own_node() {
+        let (node, other) = (NodeId(1), NodeId(2));
+        let mut log = TieredLog::default();
+        log.removed.extend([((node, 5), 9), ((node, 9), 12)]);
+        for (uploaded, required) in [(0, 0), (4, 4), (5, 12), (10, 12), (13, 13)] {
+            log.restored_end = uploaded;
+            assert_eq!(log.first_required(node), required);
+            assert_eq!(log.first_required(other), uploaded);
+        }
     }
 }

@@ -56,6 +56,7 @@ impl Harness {
                 return Some(format!("part of {path}"));
             }
             disk.remove(Path::new(path), *is_dir).ok()?;
+            ground_truth::with(|it| it.on_file_removed(server.node().id(), disk, path));
             Some(path.clone())
         };
         self.mishandle(fault, MetadataHolders::None, remove).await;
