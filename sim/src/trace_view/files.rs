@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
+use ottla_core::journal::{Entry, JOURNAL_FILE, scan};
 use ottla_wire::records::{RecordIter, batches};
 
 use crate::{
@@ -22,6 +23,8 @@ pub(super) struct Batch {
     pub(super) epoch: i32,
     /// The workload's records in it, by offset.
     pub(super) records: Vec<(i64, RecordId)>,
+    crc: u32,
+    /// Whether the segment itself has been synced.
     durable: bool,
 }
 
@@ -39,6 +42,8 @@ struct LogFile {
 pub(super) struct Files {
     files: BTreeMap<(NodeId, u64), LogFile>,
     batches: Vec<Batch>,
+    /// The entries that each journal has received since its last sync.
+    journals: BTreeMap<(NodeId, u64), Vec<Entry>>,
 }
 
 /// The partition directory's name, if `path` is a segment file.
@@ -64,6 +69,9 @@ impl Files {
 
     /// Registers an opened file. Returns its partition if it is a segment.
     pub(super) fn opened(&mut self, node: NodeId, inode: u64, path: &str) -> Option<Arc<str>> {
+        if path.ends_with(JOURNAL_FILE) {
+            self.journals.insert((node, inode), Vec::new());
+        }
         let partition = partition_of(path)?;
         let file = self.files.entry((node, inode)).or_insert_with(|| LogFile {
             path: String::new(),
@@ -113,6 +121,7 @@ impl Files {
                 last: view.last_offset(),
                 epoch: view.header().partition_leader_epoch,
                 records: records(&view, &file.partition),
+                crc: view.header().crc,
                 durable: false,
             });
         }
@@ -141,6 +150,36 @@ impl Files {
             }
         }
         synced.reverse();
+        synced
+    }
+
+    /// Records a write to a file that may be a journal.
+    pub(super) fn journal_written(&mut self, node: NodeId, inode: u64, bytes: &Bytes) {
+        if let Some(entries) = self.journals.get_mut(&(node, inode)) {
+            entries.extend(scan(bytes).unwrap_or_default());
+        }
+    }
+
+    /// Records a sync of a file that may be a journal, and returns the batches that became durable.
+    pub(super) fn journal_synced(&mut self, node: NodeId, inode: u64) -> Vec<usize> {
+        let entries = self.journals.get_mut(&(node, inode)).map(std::mem::take);
+        let mut synced = Vec::new();
+        for entry in entries.unwrap_or_default() {
+            for view in batches(entry.bytes).map_while(Result::ok) {
+                let at = entry.position + view.position() as u64;
+                let mut files = self.files.range((node, 0)..=(node, u64::MAX));
+                synced.extend(files.find_map(|(_, file)| {
+                    let index = file
+                        .batches
+                        .binary_search_by_key(&at, |it| self.batches[*it].at);
+                    let number = file.batches[index.ok()?];
+                    let batch = &self.batches[number];
+                    let is_copy =
+                        (batch.base, batch.crc) == (view.base_offset(), view.header().crc);
+                    (is_copy && !batch.durable).then_some(number)
+                }));
+            }
+        }
         synced
     }
 
@@ -279,6 +318,23 @@ mod tests {
         assert_eq!(files.synced(NODE, 5, ends[1]), [0, 1]);
         assert_eq!(files.synced(NODE, 5, ends[2]), [2]);
         assert!(files.synced(NODE, 5, ends[2]).is_empty());
+    }
+
+    #[test]
+    fn journal_sync_returns_the_batches_of_its_entries_once() {
+        let (mut files, ends) = with_batches(&[0, 1, 2]);
+        files.opened(NODE, 9, "/data/ottla-journal");
+        let entry = |position, bytes| Entry {
+            token: ottla_core::journal::Token::new(1),
+            segment: 0,
+            position,
+            bytes,
+        };
+        let of_another_log = entry(ends[1], batch(2, 3, &[7]));
+        let entries = files.journals.get_mut(&(NODE, 9)).unwrap();
+        entries.extend([entry(ends[0], batch(1, 3, &[1])), of_another_log]);
+        assert_eq!(files.journal_synced(NODE, 9), [1]);
+        assert!(files.journal_synced(NODE, 9).is_empty());
     }
 
     #[test]

@@ -137,7 +137,7 @@ fn record_and_lane_print_as_lines_and_unknown_names_get_a_hint() {
     assert!(error_of(view.lane(&recording, "x")).contains("broker"));
 }
 
-/// Asserts nothing: `cargo xtask interop view` opens the written page in a browser.
+/// Asserts nothing: `cargo xtask interop picture` opens the written page in a browser.
 #[test]
 #[ignore = "writes a page to the path in OTTLA_PICTURE"]
 fn write_fixture_page_for_the_browser_test() {

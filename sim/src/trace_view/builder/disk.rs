@@ -1,7 +1,7 @@
 //! Disk events. Writes, syncs and truncations of segments go to their partition's lane, and all
 //! others to the node's lane.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     super::{MarkerKind, StepKind, files::segment},
@@ -22,6 +22,9 @@ impl ViewBuilder<'_> {
                 if let Some((partition, name)) = self.files.segment_of(node, *inode) {
                     self.log_write(index, event, &partition, (&name, *at, *len), annotation);
                     return;
+                }
+                if let Some(Annotation::Written { bytes, .. }) = annotation {
+                    self.files.journal_written(node, *inode, bytes);
                 }
             }
             EventKind::DiskSyncBegun { inode, len } => {
@@ -49,6 +52,7 @@ impl ViewBuilder<'_> {
                     self.batch_steps(&synced, mark, StepKind::Synced);
                     return;
                 }
+                self.journal_sync(index, event, *inode);
             }
             EventKind::DiskTruncate { inode, len } => {
                 if let Some((partition, name)) = self.files.segment_of(node, *inode) {
@@ -79,6 +83,22 @@ impl ViewBuilder<'_> {
             _ => MarkerKind::Disk,
         };
         self.on_node(index, event, MarkerLabel::new(kind, event.what.to_string()));
+    }
+
+    /// Marks each partition for which a sync of the journal has made batches durable.
+    fn journal_sync(&mut self, index: usize, event: &Event, inode: u64) {
+        let mut partitions: BTreeMap<Arc<str>, Vec<usize>> = BTreeMap::new();
+        for number in self.files.journal_synced(event.node, inode) {
+            let partition = Arc::clone(&self.files.batch(number).partition);
+            partitions.entry(partition).or_default().push(number);
+        }
+        for (partition, batches) in partitions {
+            let offsets = self.offsets(&batches).unwrap_or_default();
+            let text = format!("{partition}: journal synced, {offsets} now durable");
+            let label = MarkerLabel::new(MarkerKind::Synced, text);
+            let mark = self.on_replica(index, event, &partition, label);
+            self.batch_steps(&batches, mark, StepKind::Synced);
+        }
     }
 
     fn log_write(
