@@ -3,7 +3,6 @@
 //! A [`Rebalancer`] applies requests and timeouts to this state. The protocol is the one that Kafka
 //! clients have used since 0.9, with static members (KIP-345) and required member ids (KIP-394).
 
-mod dispatch;
 mod join;
 mod rebalance;
 mod rebalancer;
@@ -18,8 +17,7 @@ use bytes::Bytes;
 use ottla_wire::Str;
 use serde::{Deserialize, Serialize};
 
-pub(super) use self::join::Replacement;
-use self::rebalancer::Rebalancer;
+pub(super) use self::{join::Replacement, rebalancer::Rebalancer};
 use super::{
     member::{Member, is_newer},
     request::{GroupError, JoinedMember, Protocol},

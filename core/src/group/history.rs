@@ -12,8 +12,8 @@ use ottla_wire::Str;
 
 use super::{
     GroupShard, GroupState,
+    groups::{Group, Membership},
     monitoring::{Cause, Reason},
-    shard::{Group, Membership},
 };
 use crate::time::Timestamp;
 
@@ -81,7 +81,7 @@ impl Summary {
 impl GroupView {
     /// `None` if the shard has no such group.
     pub(crate) fn of(shard: &GroupShard, id: &str) -> Option<Self> {
-        let group = shard.groups.get(id)?;
+        let group = shard.groups().get(id)?;
         let member = |id: &Str, client_id: &Str, host: &Str, session_timeout_ms| {
             let (client_id, host) = (client_id.clone(), host.clone());
             let member = Member {
@@ -114,7 +114,7 @@ impl GroupView {
 
     /// Whether `view` still describes the group.
     pub(crate) fn is_current(view: Option<&Self>, shard: &GroupShard, id: &str) -> bool {
-        view.map(|it| it.summary) == shard.groups.get(id).map(Summary::of)
+        view.map(|it| it.summary) == shard.groups().get(id).map(Summary::of)
     }
 
     /// The state, as a clause.
@@ -209,7 +209,7 @@ impl GroupView {
     /// A sentence about the rebalance that is in progress, if there is one.
     pub(crate) fn in_progress(&self, shard: &GroupShard, id: &str) -> Option<String> {
         let group = shard
-            .groups
+            .groups()
             .get(id)
             .filter(|_| !self.summary.is_at_rest())?;
         let (members, what) = match &group.membership {

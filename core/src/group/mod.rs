@@ -10,8 +10,9 @@
 //!
 //! | component | responsibility |
 //! | --- | --- |
+//! | `Groups` | the groups by id, and which have offsets in flight |
 //! | `ClassicGroup`, through a `Rebalancer` | the members and generations of one classic group |
-//! | `ModernGroup`, with a `WriteQueue` | the members and epochs of one server-assigned group |
+//! | `ModernGroup`, through a `Reconciler` | the members and epochs of one server-assigned group |
 //! | `OffsetStore` | the durable offsets; `tombstones` decides which are deleted |
 //! | `Appends` | the appends in flight, and the requests that wait for them |
 //! | `Timers` | all deadlines |
@@ -40,18 +41,15 @@ mod admin;
 mod appends;
 mod classic;
 mod config;
+mod groups;
 pub(crate) mod history;
-mod invariants;
 mod member;
 mod monitoring;
 mod offset_store;
-mod offsets;
 pub(crate) mod probe;
 mod records;
 pub(crate) mod redact;
-mod replay;
 pub mod request;
-mod runtime;
 pub mod server_assigned;
 mod shard;
 mod stale_commits;
@@ -60,8 +58,6 @@ mod subscription;
 mod tests;
 mod timer;
 mod tombstones;
-mod transactional;
-mod writes;
 
 pub use classic::GroupState;
 pub use config::GroupConfig;

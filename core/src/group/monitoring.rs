@@ -5,8 +5,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     admin::CLASSIC_TYPE,
+    groups::{Group, Membership},
     offset_store::GroupOffsets,
-    shard::{Group, GroupShard, Membership, Phase},
+    shard::GroupShard,
 };
 use crate::time::Timestamp;
 
@@ -154,9 +155,14 @@ impl<'a> GroupStatus<'a> {
 }
 
 impl GroupShard {
+    /// The type, state and member count of each group.
+    pub fn census(&self) -> impl Iterator<Item = (&'static str, &'static str, usize)> {
+        self.groups().values().map(Group::summary)
+    }
+
     /// The status of each group. Empty while the shard loads, because its offsets are stale then.
     pub fn statuses(&self) -> impl Iterator<Item = GroupStatus<'_>> {
-        let groups = self.groups.iter().filter(|_| self.phase == Phase::Active);
+        let groups = self.groups().iter().filter(|_| self.is_active());
         groups.map(|(id, group)| {
             let (kind, state, members) = group.summary();
             GroupStatus {
@@ -165,7 +171,7 @@ impl GroupShard {
                 state,
                 members,
                 rebalances: group.rebalances.count,
-                offsets: self.offsets.of(id),
+                offsets: self.offsets().of(id),
             }
         })
     }

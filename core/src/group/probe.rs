@@ -1,9 +1,6 @@
 //! The abstract state of a [`GroupShard`]; see [`crate::probe`].
 
-use super::{
-    GroupShard, GroupState, Input, Request,
-    shard::{Group, Phase},
-};
+use super::{GroupShard, GroupState, Input, Request, groups::Group, shard::Phase};
 use crate::probe::{Machine, State, input_kinds};
 
 input_kinds!(Input {
@@ -34,19 +31,19 @@ pub(crate) static MACHINE: Machine = Machine {
 impl GroupShard {
     /// Reports the first classic group with members, or else the first modern one that rebalances.
     pub(super) fn abstract_state(&self) -> State {
-        let phase = match self.phase {
+        let phase = match self.phase() {
             Phase::Loading => "loading",
             Phase::Active => "active",
             Phase::Unloaded => "unloaded",
         };
-        let groups = || self.groups.values().filter_map(Group::classic);
+        let groups = || self.groups().values().filter_map(Group::classic);
         let state = groups().find_map(|group| match group.state() {
             GroupState::PreparingRebalance => Some("preparing-rebalance"),
             GroupState::CompletingRebalance => Some("completing-rebalance"),
             GroupState::Stable => Some("stable"),
             GroupState::Empty | GroupState::Dead => None,
         });
-        let mut modern = self.groups.values().filter_map(Group::modern);
+        let mut modern = self.groups().values().filter_map(Group::modern);
         let state = state.or_else(|| {
             modern.find_map(|group| match group.state_name() {
                 "Assigning" => Some("assigning"),
@@ -60,7 +57,7 @@ impl GroupShard {
         } else {
             ""
         };
-        let log = if self.appends.is_empty() {
+        let log = if self.appends().is_empty() {
             ""
         } else {
             "uncommitted"

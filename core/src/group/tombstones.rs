@@ -11,11 +11,11 @@ use ottla_wire::{Str, Uuid};
 use super::{
     GroupState,
     appends::{Appends, Change},
+    groups::{Group, Membership},
     offset_store::OffsetStore,
     records::StoredOffset,
     request::{GroupError, OffsetDelete, TopicName, TopicResults},
     server_assigned::GroupType,
-    shard::{Group, Membership},
 };
 use crate::{
     limits::GROUP_UNKNOWN_TOPIC_AGE,
@@ -78,7 +78,7 @@ pub(super) fn requested(
                 .get(topic)
                 .is_some_and(|o| o.contains_key(partition));
             // An offset that is still in flight is deleted too.
-            if stored || group.pending_writes > 0 || store.is_pending(id, topic, *partition) {
+            if stored || group.has_offsets_in_flight() || store.is_pending(id, topic, *partition) {
                 changes.push(Change::tombstone(id, &name, *partition));
             }
         }

@@ -53,7 +53,7 @@ fn current_generation(group: &ClassicGroup, member_id: &Str) -> JoinResult {
 
 impl Rebalancer<'_> {
     /// Handles a JoinGroup. `checked` is the result of the checks that need no group.
-    pub(super) fn join(
+    pub(in crate::group) fn join(
         &mut self,
         ticket: Ticket,
         client: &Client,

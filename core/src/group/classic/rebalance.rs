@@ -196,7 +196,10 @@ impl Rebalancer<'_> {
         }
     }
 
-    pub(super) fn leave(&mut self, request: &LeaveGroup) -> Result<Vec<MemberResult>, GroupError> {
+    pub(in crate::group) fn leave(
+        &mut self,
+        request: &LeaveGroup,
+    ) -> Result<Vec<MemberResult>, GroupError> {
         if self.group.is(GroupState::Dead) {
             return Err(GroupError::CoordinatorNotAvailable);
         }

@@ -10,6 +10,7 @@ use crate::{
     group::{
         AppendFailure, GroupConfig, GroupError, Output, Response, Ticket,
         appends::{Appends, Change, Completion},
+        groups::{Groups, Membership},
         member::Member,
         monitoring::Rebalances,
         records::group_value,
@@ -30,7 +31,31 @@ pub(in crate::group) struct Rebalancer<'a> {
     pub(super) out: &'a mut Vec<Output>,
 }
 
-impl Rebalancer<'_> {
+impl<'a> Rebalancer<'a> {
+    /// `None` if there is no such classic group.
+    pub(in crate::group) fn new(
+        (groups, id): (&'a mut Groups, &Str),
+        (config, timers, appends): (&'a GroupConfig, &'a mut Timers, &'a mut Appends),
+        now: Now,
+        out: &'a mut Vec<Output>,
+    ) -> Option<Self> {
+        // Timers and appends keep the map's key, because `id` may refer to a request's buffer.
+        let (id, entry) = groups.get_key_value_mut(id)?;
+        let Membership::Classic(group) = &mut entry.membership else {
+            return None;
+        };
+        Some(Self {
+            id,
+            group,
+            rebalances: &mut entry.rebalances,
+            config,
+            timers,
+            appends,
+            now,
+            out,
+        })
+    }
+
     pub(super) fn reply(&mut self, ticket: Ticket, response: Response) {
         self.out.push(Output::Reply { ticket, response });
     }

@@ -46,7 +46,7 @@ impl ClassicGroup {
 
 impl Rebalancer<'_> {
     /// Returns the assignment, or `None` if the member must wait until the leader's is durable.
-    pub(super) fn sync(
+    pub(in crate::group) fn sync(
         &mut self,
         ticket: Ticket,
         request: &SyncGroup,
@@ -152,7 +152,7 @@ impl Rebalancer<'_> {
         }
     }
 
-    pub(super) fn heartbeat(&mut self, request: &Heartbeat) -> Result<(), GroupError> {
+    pub(in crate::group) fn heartbeat(&mut self, request: &Heartbeat) -> Result<(), GroupError> {
         let instance = request.group_instance_id.as_ref();
         self.group
             .validate_sender(&request.member_id, instance, request.generation_id)?;

@@ -15,7 +15,7 @@ use ottla_wire::{
 };
 
 use super::{
-    GroupType, ModernGroup, Topics,
+    GroupType, ModernGroup, Reconciler, Topics,
     heartbeat::Accepted,
     member::{ClassicProfile, Member, MemberState, Profile, Subscription},
     state::Context,
@@ -24,12 +24,13 @@ use super::{
 use crate::{
     coordinator::versioned,
     group::{
-        GroupError, Output, Request, Response,
+        GroupError, Request, Response,
         classic::CONSUMER,
+        groups::Group,
         member::{detached, new_id},
         monitoring::Reason,
         request::{Assignment, JoinGroup, JoinResult, MemberIdentity, SyncGroup},
-        shard::{Group, GroupShard, millis},
+        shard::millis,
     },
 };
 
@@ -97,7 +98,7 @@ pub(super) fn encode_assignment(member: &Member, topics: &Topics) -> Bytes {
     .unwrap_or_default()
 }
 
-impl GroupShard {
+impl Reconciler<'_> {
     /// Handles JoinGroup, SyncGroup, Heartbeat or LeaveGroup for a modern group. Returns `None` if
     /// the group was empty and has become a classic one.
     pub(super) fn classic_request(
@@ -105,12 +106,8 @@ impl GroupShard {
         id: &Str,
         request: &Request,
         context: &Context<'_>,
-        out: &mut Vec<Output>,
     ) -> Option<Response> {
-        let (now, allowed) = (
-            context.now,
-            self.config.min_session_timeout..=self.config.max_session_timeout,
-        );
+        let allowed = self.config.min_session_timeout..=self.config.max_session_timeout;
         let group = self.groups.get_mut(id).and_then(Group::modern_mut)?;
         let (member_id, result) = match request {
             Request::Join(join) if !allowed.contains(&millis(join.session_timeout_ms)) => {
@@ -123,7 +120,7 @@ impl GroupShard {
                 if join.protocol_type.is_empty() || join.protocols.is_empty() {
                     return Some(request.error_response(GroupError::InconsistentGroupProtocol));
                 }
-                self.retire(now, id, out);
+                self.retire(id);
                 return None;
             }
             Request::Join(_) if group.kind != GroupType::Consumer => {
@@ -160,7 +157,7 @@ impl GroupShard {
             _ => return None,
         };
         if matches!(result, Ok(_) | Err(GroupError::RebalanceInProgress)) {
-            self.set_member_timers(now, id, &member_id);
+            self.set_member_timers(id, &member_id);
         }
         Some(result.unwrap_or_else(|error| request.error_response(error)))
     }

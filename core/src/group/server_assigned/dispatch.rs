@@ -1,34 +1,62 @@
 //! Routes the shard's requests and timers to modern groups.
 
-use alloc::{boxed::Box, sync::Arc, vec::Vec};
+use alloc::{boxed::Box, vec::Vec};
 
 use ottla_wire::{Str, Uuid};
 
 use super::{
-    GroupType, ModernGroup, Rejection, Reply, Request, ShareAdmin, Topics, consumer,
+    GroupType, ModernGroup, Rejection, Reply, Request, Settings, ShareAdmin, Topics, consumer,
     member::JOIN_EPOCH, request::reject, share, state::Context, streams,
 };
 use crate::{
     group::{
-        self, Client, Output, Response, Ticket, TimerReason,
+        self, Client, GroupConfig, Output, Response, Ticket, TimerReason,
+        appends::Appends,
+        groups::{Group, Groups},
         monitoring::Reason,
-        shard::{Group, GroupShard, millis},
-        timer::TimerKey,
+        shard::millis,
+        timer::{TimerKey, Timers},
     },
     limits::GROUP_STRING_BYTES_MAX,
     marks,
     time::Now,
 };
 
-impl GroupShard {
+/// Runs the server-assigned protocols for one step of a shard. It cannot reach the offsets.
+pub(in crate::group) struct Reconciler<'a> {
+    pub(super) groups: &'a mut Groups,
+    settings: &'a Settings,
+    pub(super) config: &'a GroupConfig,
+    pub(super) timers: &'a mut Timers,
+    pub(super) appends: &'a mut Appends,
+    pub(super) now: Now,
+    pub(super) out: &'a mut Vec<Output>,
+}
+
+impl<'a> Reconciler<'a> {
+    pub(in crate::group) fn new(
+        (groups, settings): (&'a mut Groups, &'a Settings),
+        (config, timers, appends): (&'a GroupConfig, &'a mut Timers, &'a mut Appends),
+        now: Now,
+        out: &'a mut Vec<Output>,
+    ) -> Self {
+        Self {
+            groups,
+            settings,
+            config,
+            timers,
+            appends,
+            now,
+            out,
+        }
+    }
+
     /// Handles a request of a modern protocol, or one of the classic protocol for a modern group.
     /// Returns any other request.
-    pub(in crate::group) fn try_modern(
+    pub(in crate::group) fn try_request(
         &mut self,
-        now: Now,
         (ticket, client, request): (Ticket, &Client, group::Request),
         topics: &Topics,
-        out: &mut Vec<Output>,
     ) -> Option<group::Request> {
         use group::Request::{Heartbeat, Join, Leave, Modern, Sync};
         let is_modern = |id: &Str| self.groups.get(id).and_then(Group::modern).is_some();
@@ -40,31 +68,30 @@ impl GroupShard {
             Leave(request) if is_modern(&request.group_id) => &request.group_id,
             _ => return Some(request),
         };
-        let settings = Arc::clone(&self.settings);
         let context = &Context {
-            now,
+            now: self.now,
             client,
             topics,
-            settings: &settings,
-            options: settings.of(id),
+            settings: self.settings,
+            options: self.settings.of(id),
         };
         let response = match &request {
             Modern(request) => {
-                Response::Modern(self.modern_request(request, context, out).map(Box::new))
+                Response::Modern(self.modern_request(request, context).map(Box::new))
             }
-            _ => match self.classic_request(id, &request, context, out) {
+            _ => match self.classic_request(id, &request, context) {
                 Some(response) => response,
                 None => return Some(request),
             },
         };
-        self.maybe_downgrade(id, context, out);
+        self.maybe_downgrade(id, context);
         let is_read =
             matches!(&request, Modern(request) if matches!(**request, Request::Describe(..)));
         if is_read || matches!(response, Response::Modern(Err(_))) {
-            out.push(Output::Reply { ticket, response });
-            self.flush(now, id, out);
+            self.out.push(Output::Reply { ticket, response });
+            self.flush(id);
         } else {
-            self.respond_when_committed(now, id, (ticket, response), out);
+            self.respond_when_committed(id, (ticket, response));
         }
         None
     }
@@ -73,7 +100,6 @@ impl GroupShard {
         &mut self,
         request: &Request,
         context: &Context<'_>,
-        out: &mut Vec<Output>,
     ) -> Result<Reply, Rejection> {
         let id = request.group_id();
         let (member_id, reply) = match request {
@@ -83,20 +109,14 @@ impl GroupShard {
                 let step = |group: &mut ModernGroup| {
                     group.consumer_heartbeat((request, &heartbeat), matched.as_ref(), context)
                 };
-                (
-                    heartbeat.member_id,
-                    self.with_group(wanted, context, out, step)?,
-                )
+                (heartbeat.member_id, self.with_group(wanted, context, step)?)
             }
             Request::ShareHeartbeat(request) => {
                 let heartbeat = share::parse(request)?;
                 let wanted = (id, GroupType::Share, heartbeat.epoch == JOIN_EPOCH);
                 let step =
                     |group: &mut ModernGroup| group.share_heartbeat(request, &heartbeat, context);
-                (
-                    heartbeat.member_id,
-                    self.with_group(wanted, context, out, step)?,
-                )
+                (heartbeat.member_id, self.with_group(wanted, context, step)?)
             }
             Request::StreamsHeartbeat(request) => {
                 let (heartbeat, topology) = streams::parse(request)?;
@@ -104,16 +124,13 @@ impl GroupShard {
                 let step = |group: &mut ModernGroup| {
                     group.streams_heartbeat((request, &heartbeat), topology, context)
                 };
-                (
-                    heartbeat.member_id,
-                    self.with_group(wanted, context, out, step)?,
-                )
+                (heartbeat.member_id, self.with_group(wanted, context, step)?)
             }
             _ if id.is_empty() || id.len() > GROUP_STRING_BYTES_MAX => {
                 reject!(InvalidGroupId, "The group id is empty or too long.")
             }
             Request::Describe(_, kind) => {
-                return self.with_group((id, *kind, false), context, out, |group| {
+                return self.with_group((id, *kind, false), context, |group| {
                     Ok(group.describe(id, context))
                 });
             }
@@ -123,12 +140,10 @@ impl GroupShard {
                     GroupType::Share,
                     matches!(step, ShareAdmin::Initialize(_)),
                 );
-                return self.with_group(wanted, context, out, |group| {
-                    group.share_admin(step, context)
-                });
+                return self.with_group(wanted, context, |group| group.share_admin(step, context));
             }
         };
-        self.set_member_timers(context.now, id, member_id);
+        self.set_member_timers(id, member_id);
         Ok(reply)
     }
 
@@ -138,7 +153,6 @@ impl GroupShard {
         &mut self,
         (id, kind, may_create): (&Str, GroupType, bool),
         context: &Context<'_>,
-        out: &mut Vec<Output>,
         step: impl FnOnce(&mut ModernGroup) -> Result<Reply, Rejection>,
     ) -> Result<Reply, Rejection> {
         let mut created = match self.groups.get_mut(id) {
@@ -155,12 +169,12 @@ impl GroupShard {
             },
         };
         let reply = step(&mut created)?;
-        self.install(context.now, id, created, out);
+        self.install(id, created);
         Ok(reply)
     }
 
     /// Restarts a member's session and sets its rebalance timeout, or cancels both if it is gone.
-    pub(super) fn set_member_timers(&mut self, now: Now, id: &Str, member_id: &Str) {
+    pub(super) fn set_member_timers(&mut self, id: &Str, member_id: &Str) {
         let found = self.groups.get_key_value(id).and_then(|(id, group)| {
             let group = group.modern()?;
             Some((id, group, group.members.get_key_value(member_id)?))
@@ -176,7 +190,7 @@ impl GroupShard {
             Some(classic) => millis(classic.session_timeout_ms),
             None => group.timing(self.settings.of(id)).session_timeout,
         };
-        self.timers.set_session(now, id, member_id, timeout);
+        self.timers.set_session(self.now, id, member_id, timeout);
         let revocation = TimerKey::Revocation(id.clone(), member_id.clone());
         match member.rebalance_deadline {
             Some(at) => self
@@ -187,7 +201,7 @@ impl GroupShard {
     }
 
     /// Gives every member a full session timeout.
-    pub(in crate::group) fn renew_modern_sessions(&mut self, now: Now, id: &Str) {
+    pub(in crate::group) fn renew_sessions(&mut self, id: &Str) {
         let group = self.groups.get(id).and_then(Group::modern);
         let members: Vec<Str> = group
             .into_iter()
@@ -196,16 +210,14 @@ impl GroupShard {
             .collect();
         members
             .iter()
-            .for_each(|member| self.set_member_timers(now, id, member));
+            .for_each(|member| self.set_member_timers(id, member));
     }
 
     /// Removes a member whose session or rebalance timeout has expired.
     pub(in crate::group) fn fence_member(
         &mut self,
-        now: Now,
         (id, member_id): (&Str, &Str),
         reason: TimerReason,
-        out: &mut Vec<Output>,
     ) {
         let Some(group) = self.groups.get_mut(id).and_then(Group::modern_mut) else {
             return;
@@ -217,25 +229,20 @@ impl GroupShard {
             };
             marks::GROUP_MEMBER_FENCED.reach();
             tracing::info!(group = ?&**id, member = ?&**member_id, timeout, "removed a member of a {} group after a timeout", group.kind.name());
-            group.remove_member(member_id, reason, now);
-            self.set_member_timers(now, id, member_id);
-            self.flush(now, id, out);
+            group.remove_member(member_id, reason, self.now);
+            self.set_member_timers(id, member_id);
+            self.flush(id);
         }
     }
 
-    pub(in crate::group) fn forget_share_topics(
-        &mut self,
-        now: Now,
-        deleted: &[(Str, Uuid)],
-        out: &mut Vec<Output>,
-    ) {
+    pub(in crate::group) fn forget_share_topics(&mut self, deleted: &[(Str, Uuid)]) {
         let mut changed = Vec::new();
-        for (id, group) in &mut self.groups {
+        for (id, group) in self.groups.iter_mut() {
             if let Some(group) = group.modern_mut().filter(|it| it.has_share_state()) {
                 group.forget_topics(deleted);
                 changed.push(id.clone());
             }
         }
-        changed.iter().for_each(|id| self.flush(now, id, out));
+        changed.iter().for_each(|id| self.flush(id));
     }
 }

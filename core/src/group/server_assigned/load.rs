@@ -15,16 +15,13 @@ use bytes::Bytes;
 use ottla_wire::Str;
 
 use super::{
-    GroupType, Key, ModernGroup,
+    GroupType, Key, ModernGroup, Reconciler,
     member::MemberState,
     records::Part,
     tasks::{Role, Task},
 };
 use crate::{
-    group::{
-        Output,
-        shard::{Group, GroupShard, Membership, millis},
-    },
+    group::{groups::Membership, shard::millis},
     time::Now,
 };
 
@@ -122,20 +119,12 @@ impl ModernGroup {
     }
 }
 
-impl GroupShard {
+impl Reconciler<'_> {
     /// Installs the loaded modern groups, starts their timers, and repairs their records.
-    pub(in crate::group) fn install_loaded(
-        &mut self,
-        now: Now,
-        records: BTreeMap<Str, LoadedRecords>,
-        out: &mut Vec<Output>,
-    ) {
+    pub(in crate::group) fn install_loaded(&mut self, records: BTreeMap<Str, LoadedRecords>) {
         for (id, loaded) in records {
-            let built = loaded.build(&id, now);
-            let group = self
-                .groups
-                .entry(id.clone())
-                .or_insert_with(|| Group::new(now.wall));
+            let built = loaded.build(&id, self.now);
+            let group = self.groups.get_or_create(id.clone(), self.now);
             let is_ambiguous = !loaded.superseded.is_empty() || group.record.is_some();
             group.writes.unwritten = loaded.superseded;
             if let Some(mut modern) = built {
@@ -145,8 +134,8 @@ impl GroupShard {
                 }
                 (group.record, group.membership) = (None, Membership::Modern(modern.into()));
             }
-            self.renew_modern_sessions(now, &id);
-            self.flush(now, &id, out);
+            self.renew_sessions(&id);
+            self.flush(&id);
         }
     }
 }

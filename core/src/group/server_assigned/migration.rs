@@ -15,7 +15,7 @@ use ottla_wire::{
 };
 
 use super::{
-    GroupType, Key, ModernGroup, Rejection, Topics,
+    GroupType, Key, ModernGroup, Reconciler, Rejection, Topics,
     classic_members::{decode_embedded, encode_assignment, listed_by_name, owned_partitions},
     member::{ClassicProfile, Current, Member, MemberState, Profile, Subscription},
     request::reject,
@@ -24,16 +24,16 @@ use super::{
 };
 use crate::{
     group::{
-        self, GroupError, GroupState, Output,
-        classic::{CONSUMER, ClassicGroup},
+        self, GroupError, GroupState,
+        classic::{CONSUMER, ClassicGroup, Rebalancer},
+        groups::{Group, Membership},
         monitoring::Reason,
         records::group_value,
-        shard::{Group, GroupShard, Membership, fail_waiting_requests},
+        shard::fail_waiting_requests,
         stale_commits::LastCommits,
         timer::TimerKey,
     },
     marks,
-    time::Now,
 };
 
 impl Group {
@@ -192,15 +192,9 @@ fn downgrade(group: &ModernGroup, context: &Context<'_>) -> ClassicGroup {
     restore(restore(None).select_protocol())
 }
 
-impl GroupShard {
+impl Reconciler<'_> {
     /// Makes a modern group the group of this id.
-    pub(super) fn install(
-        &mut self,
-        now: Now,
-        id: &Str,
-        mut modern: ModernGroup,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn install(&mut self, id: &Str, mut modern: ModernGroup) {
         let (id, existed) = (id.detach(), self.groups.contains_key(id));
         modern.changed.extend(
             modern
@@ -209,10 +203,7 @@ impl GroupShard {
                 .filter(|part| modern.has(part))
                 .collect::<Vec<_>>(),
         );
-        let group = self
-            .groups
-            .entry(id.clone())
-            .or_insert_with(|| Group::new(now.wall));
+        let group = self.groups.get_or_create(id.clone(), self.now);
         group
             .writes
             .unwritten
@@ -220,30 +211,25 @@ impl GroupShard {
         if let Membership::Classic(classic) = group.replace(Membership::Modern(modern.into())) {
             for member in classic.members() {
                 marks::GROUP_UPGRADED.reach();
-                fail_waiting_requests(member, GroupError::RebalanceInProgress, out);
+                fail_waiting_requests(member, GroupError::RebalanceInProgress, self.out);
             }
         }
         self.timers.cancel(&TimerKey::Join(id.clone()));
         self.timers.cancel(&TimerKey::PendingSync(id.clone()));
-        self.renew_modern_sessions(now, &id);
+        self.renew_sessions(&id);
     }
 
     /// Replaces an empty modern group with an empty classic one, which has only the offsets.
-    pub(in crate::group) fn retire(&mut self, now: Now, id: &Str, out: &mut Vec<Output>) {
+    pub(in crate::group) fn retire(&mut self, id: &Str) {
         if let Some(group) = self.groups.get_mut(id) {
-            group.replace(Membership::Classic(ClassicGroup::new(now.wall).into()));
-            self.flush(now, id, out);
+            group.replace(Membership::Classic(ClassicGroup::new(self.now.wall).into()));
+            self.flush(id);
         }
     }
 
     /// Members of a classic group share one generation, so each must have reached the assignment
     /// epoch, and must not be between its JoinGroup and its SyncGroup.
-    pub(super) fn maybe_downgrade(
-        &mut self,
-        id: &Str,
-        context: &Context<'_>,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn maybe_downgrade(&mut self, id: &Str, context: &Context<'_>) {
         let Some(group) = self.groups.get_mut(id) else {
             return;
         };
@@ -269,8 +255,10 @@ impl GroupShard {
         group.replace(Membership::Classic(classic.into()));
         group.record = record;
         let id = id.detach();
-        self.flush(context.now, &id, out);
-        let cause = Reason::Downgraded.into();
-        self.with_classic(context.now, &id, out, |it| it.prepare_rebalance(&cause));
+        self.flush(&id);
+        let shared = (self.config, &mut *self.timers, &mut *self.appends);
+        if let Some(mut classic) = Rebalancer::new((self.groups, &id), shared, self.now, self.out) {
+            classic.prepare_rebalance(&Reason::Downgraded.into());
+        }
     }
 }

@@ -46,6 +46,7 @@ pub use self::{
     topics::{Matches, TopicRegex, Topics},
 };
 pub(super) use self::{
+    dispatch::Reconciler,
     load::LoadedRecords,
     records::{Key, Part, parse_key},
     state::ModernGroup,

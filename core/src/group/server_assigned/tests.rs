@@ -242,7 +242,7 @@ impl World {
     }
 
     fn members(&self) -> BTreeMap<Str, (Current, Tasks)> {
-        let group = self.shard.groups.get("g").and_then(|it| it.modern());
+        let group = self.shard.groups().get("g").and_then(|it| it.modern());
         let members = group.into_iter().flat_map(|it| &it.members);
         members
             .map(|(id, it)| (id.clone(), (it.current.clone(), it.target.clone())))
@@ -334,12 +334,12 @@ fn offsets_of_a_group_with_members_do_not_expire_and_then_the_group_does() {
     let retention = GroupConfig::default().offsets_retention;
     world.now.wall.0 += 2 * retention.as_millis() as i64;
     world.shard.expire_offsets(world.now, &mut Vec::new());
-    assert!(world.shard.appends.is_empty());
+    assert!(world.shard.appends().is_empty());
     for time in [Duration::from_secs(60), retention, retention] {
         world.pass(time);
         world.commit_appends();
     }
-    assert!(compacted(&world.log).is_empty() && world.shard.groups.is_empty());
+    assert!(compacted(&world.log).is_empty() && world.shard.groups().is_empty());
 }
 
 #[test]
@@ -366,7 +366,7 @@ fn deleted_group_leaves_no_record() {
         world.commit_appends();
         assert_eq!(world.responses[&ticket], Response::Delete(expected));
     }
-    assert!(compacted(&world.log).is_empty() && world.shard.groups.is_empty());
+    assert!(compacted(&world.log).is_empty() && world.shard.groups().is_empty());
 }
 
 #[test]
@@ -445,7 +445,7 @@ proptest! {
                 (11, _) => world.end_append(Some(AppendFailure::NotAvailable)),
                 (12, _) if world.now.monotonic.since(Instant::default()) < Duration::from_secs(15) => world.pass(Duration::from_secs(1)),
                 _ => {
-                    let was_idle = world.shard.groups.get("g").is_some_and(|it| it.writes.is_idle());
+                    let was_idle = world.shard.groups().get("g").is_some_and(|it| it.writes.is_idle());
                     let loaded = World::load(if index == 0 { compacted(&world.log) } else { world.log.clone() }, world.now);
                     prop_assert!(!was_idle || loaded.members() == world.members());
                     world = loaded;

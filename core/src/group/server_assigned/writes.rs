@@ -12,15 +12,16 @@ use ottla_wire::{EncodeError, Str};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Key, ModernGroup,
+    Key, ModernGroup, Reconciler,
     records::{Part, encode_key},
 };
 use crate::{
     group::{
         AppendFailure, GroupError, Output, Record, Response, Ticket, TimerReason,
         appends::{Change, Completion},
+        groups::Group,
         monitoring::Reason,
-        shard::{Group, GroupShard, to_error_response},
+        shard::to_error_response,
         timer::TimerKey,
     },
     limits::{GROUP_WAITING_RESPONSES_MAX, GROUP_WRITE_BACKOFF},
@@ -178,33 +179,31 @@ impl Group {
     }
 }
 
-impl GroupShard {
+impl Reconciler<'_> {
     /// Sends a response once everything that it may depend on is committed.
     pub(super) fn respond_when_committed(
         &mut self,
-        now: Now,
         id: &Str,
         (ticket, response): (Ticket, Response),
-        out: &mut Vec<Output>,
     ) {
         let writes = self.groups.get_mut(id).map(|group| {
             group.collect_changes();
             &mut group.writes
         });
         match writes.filter(|it| !it.is_idle()) {
-            None => out.push(Output::Reply { ticket, response }),
+            None => self.out.push(Output::Reply { ticket, response }),
             Some(writes) => {
                 if writes.responses.len() >= GROUP_WAITING_RESPONSES_MAX {
-                    writes.fail_responses(GroupError::CoordinatorNotAvailable, out);
+                    writes.fail_responses(GroupError::CoordinatorNotAvailable, self.out);
                 }
                 writes.responses.push((ticket, response));
-                self.flush(now, id, out);
+                self.flush(id);
             }
         }
     }
 
     /// Starts the group's next append, unless one is in flight.
-    pub(in crate::group) fn flush(&mut self, now: Now, id: &Str, out: &mut Vec<Output>) {
+    pub(in crate::group) fn flush(&mut self, id: &Str) {
         let Some(group) = self.groups.get_mut(id) else {
             return;
         };
@@ -219,7 +218,7 @@ impl GroupShard {
             && let Some(cause) = modern.rebalance.take()
         {
             let summary = (modern.kind.name(), modern.epoch, modern.member_count());
-            group.rebalances.report(now.wall, id, summary, &cause);
+            group.rebalances.report(self.now.wall, id, summary, &cause);
         }
         group.collect_changes();
         if group.writes.in_flight.is_some() || group.writes.unwritten.is_empty() {
@@ -230,7 +229,7 @@ impl GroupShard {
         let is_unknown =
             |change: &Change| matches!(change, Change::Group { group, .. } if *group == id);
         if group.classic().is_some() && self.appends.changes().any(is_unknown) {
-            return self.flush_later(now, id);
+            return self.flush_later(id);
         }
         match group.next_batch(&id, self.appends.batch_bytes_max()) {
             Ok((keys, changes)) => {
@@ -242,22 +241,20 @@ impl GroupShard {
                     0
                 };
                 writes.in_flight = Some(keys);
-                self.append(now, changes, Completion::Flushed(id), out);
+                let completion = Completion::Flushed(id);
+                let rejected = self.appends.start((None, changes), completion, self.out);
+                if let Some(Completion::Flushed(id)) = rejected.map(|it| it.completion) {
+                    self.on_flushed(&id, Err(AppendFailure::TooLarge));
+                }
             }
             Err(key) => {
                 group.writes.in_flight = Some(alloc::vec![key]);
-                self.on_flushed(now, &id, Err(AppendFailure::TooLarge), out);
+                self.on_flushed(&id, Err(AppendFailure::TooLarge));
             }
         }
     }
 
-    pub(in crate::group) fn on_flushed(
-        &mut self,
-        now: Now,
-        id: &Str,
-        result: Result<(), AppendFailure>,
-        out: &mut Vec<Output>,
-    ) {
+    pub(in crate::group) fn on_flushed(&mut self, id: &Str, result: Result<(), AppendFailure>) {
         let Some(group) = self.groups.get_mut(id) else {
             return;
         };
@@ -269,15 +266,15 @@ impl GroupShard {
             } else {
                 core::mem::take(&mut writes.covered)
             };
-            out.extend(
+            self.out.extend(
                 writes
                     .responses
                     .drain(..count)
                     .map(|(ticket, response)| Output::Reply { ticket, response }),
             );
-            return self.flush(now, id, out);
+            return self.flush(id);
         };
-        group.writes.fail_responses(failure.into(), out);
+        group.writes.fail_responses(failure.into(), self.out);
         group.writes.unwritten.extend(keys.iter().cloned());
         group
             .modern_mut()
@@ -286,13 +283,13 @@ impl GroupShard {
         // A record that exceeds the limit is alone in its batch.
         if let (AppendFailure::TooLarge, [key] | [Key::Classic, key]) = (failure, &keys[..]) {
             tracing::warn!(group = ?&**id, "removed members of a group, because their record exceeds the size limit of __consumer_offsets");
-            group.discard(key, now);
+            group.discard(key, self.now);
         }
-        self.flush_later(now, id.clone());
+        self.flush_later(id.clone());
     }
 
-    fn flush_later(&mut self, now: Now, id: Str) {
-        let at = now.monotonic.after(GROUP_WRITE_BACKOFF);
+    fn flush_later(&mut self, id: Str) {
+        let at = self.now.monotonic.after(GROUP_WRITE_BACKOFF);
         self.timers.set(TimerKey::Write(id), TimerReason::Write, at);
     }
 }

@@ -39,7 +39,7 @@ fn join_with_oversized_strings_is_rejected_and_creates_no_group() {
         let ticket = f.send(Request::Join(request));
         assert_eq!(f.joined(ticket).error, Some(GroupError::InvalidRequest));
     }
-    assert!(f.shard.groups.is_empty());
+    assert!(f.shard.groups().is_empty());
     let request = Fixture::commit_request(&long, None, 1);
     let ticket = f.send(Request::OffsetCommit(request));
     assert_eq!(f.committed(ticket), Err(GroupError::InvalidRequest));

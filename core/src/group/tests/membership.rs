@@ -456,13 +456,8 @@ fn group_is_removed_when_its_only_pending_member_leaves() {
 fn generation_wraps_to_one() {
     let mut f = Fixture::new();
     let members = f.stable("g", 1);
-    f.shard
-        .groups
-        .get_mut("g")
-        .unwrap()
-        .classic_mut()
-        .unwrap()
-        .generation = i32::MAX;
+    let group = f.shard.groups_mut().get_mut(&"g".into()).unwrap();
+    group.classic_mut().unwrap().generation = i32::MAX;
     let ticket = f.join("g", &members[0].member_id);
     assert_eq!(f.joined(ticket).generation_id, 1);
 }

@@ -57,13 +57,13 @@ struct Fixture {
 /// The value of each key in a shard's durable state.
 fn durable_state(shard: &GroupShard) -> BTreeMap<Bytes, Option<Bytes>> {
     let mut records = Vec::new();
-    for (id, group) in &shard.groups {
+    for (id, group) in shard.groups().iter() {
         let membership = group
             .record
             .clone()
             .map(|it| records::group_record(id, Some(it)));
         records.extend(membership);
-        for (topic, partitions) in shard.offsets.of(id) {
+        for (topic, partitions) in shard.offsets().of(id) {
             let offsets = partitions.iter();
             records.extend(
                 offsets.map(|(index, it)| records::offset_record(id, topic, *index, Some(it))),
@@ -245,13 +245,13 @@ impl Fixture {
 
     fn state(&self, group: &str) -> Option<GroupState> {
         self.shard
-            .groups
+            .groups()
             .get(group)
             .map(|g| g.classic().unwrap().state())
     }
 
     fn generation(&self, group: &str) -> i32 {
-        self.shard.groups[group].classic().unwrap().generation
+        self.shard.groups()[group].classic().unwrap().generation
     }
 
     // Requests.
@@ -380,7 +380,7 @@ impl Fixture {
 
     /// The durable offset of t-0, ignoring commits in flight.
     fn durable(&self, group: &str) -> i64 {
-        let offsets = self.shard.offsets.of(group).get("t");
+        let offsets = self.shard.offsets().of(group).get("t");
         offsets.and_then(|o| o.get(&0)).map_or(-1, |o| o.offset)
     }
 

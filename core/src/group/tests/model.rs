@@ -524,7 +524,7 @@ impl World {
                 .filter(|p| p.group == group)
                 .map(|p| p.member_id.clone())
                 .collect();
-            let members: BTreeSet<Str> = self.f.shard.groups[group]
+            let members: BTreeSet<Str> = self.f.shard.groups()[group]
                 .classic()
                 .unwrap()
                 .member_ids()

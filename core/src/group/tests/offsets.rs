@@ -267,7 +267,7 @@ fn load_deletes_offsets_of_topics_deleted_without_a_coordinator() {
     f.step(Input::KnownTopics(known.into()));
     f.load_log();
     for _ in 0..2 {
-        let topics: Vec<_> = f.shard.offsets.of("g").keys().cloned().collect();
+        let topics: Vec<_> = f.shard.offsets().of("g").keys().cloned().collect();
         assert_eq!(topics, ["new", "newest", "unknown"]);
         f.crash();
     }
@@ -438,7 +438,7 @@ fn stable_group_expires_only_offsets_of_unsubscribed_topics() {
         f.advance(seconds(8));
         assert_eq!(f.heartbeat("g", &members[0]), Ok(()));
     }
-    let topics: Vec<_> = f.shard.offsets.of("g").keys().cloned().collect();
+    let topics: Vec<_> = f.shard.offsets().of("g").keys().cloned().collect();
     assert_eq!(topics, ["t"]);
 }
 

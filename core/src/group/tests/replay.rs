@@ -105,7 +105,7 @@ fn transaction_can_end_during_or_after_loading() {
         let expected = if committed { (2, 3) } else { (1, -1) };
         assert_eq!((f.fetch("g"), f.fetch("h")), expected);
         assert_eq!(f.state("h").is_some(), committed);
-        assert!(f.shard.offsets.all_pending().next().is_none());
+        assert!(f.shard.offsets().all_pending().next().is_none());
     }
 }
 
@@ -165,5 +165,5 @@ fn tombstones_respect_the_batch_size_limit() {
     f.step(Input::TopicsDeleted(alloc::vec![("t".into(), Uuid::ZERO)]));
     assert!(f.in_flight.len() > 1);
     f.commit_all();
-    assert!(f.shard.groups.is_empty());
+    assert!(f.shard.groups().is_empty());
 }

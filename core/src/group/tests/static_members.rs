@@ -228,7 +228,7 @@ fn failed_replacement_append_restores_the_old_member() {
     assert_eq!(f.joined(ticket).leader, old[0].member_id);
     assert_eq!(f.heartbeat("g", &old[0]), Ok(()));
     assert!(
-        f.shard.groups["g"]
+        f.shard.groups()["g"]
             .classic()
             .unwrap()
             .is_leader(&old[0].member_id)

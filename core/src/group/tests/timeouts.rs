@@ -36,7 +36,7 @@ fn initial_delay_is_extended_by_new_members_up_to_the_rebalance_timeout() {
     }
     f.advance(seconds(1));
     assert_eq!(f.joined(last.unwrap()).generation_id, 1);
-    assert_eq!(f.shard.groups["g"].classic().unwrap().member_count(), 59);
+    assert_eq!(f.shard.groups()["g"].classic().unwrap().member_count(), 59);
 }
 
 #[test]

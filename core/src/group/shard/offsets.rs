@@ -1,4 +1,4 @@
-//! OffsetCommit, OffsetFetch, OffsetDelete and offset expiry.
+//! OffsetCommit, OffsetFetch, OffsetDelete, DeleteGroups and offset expiry.
 //!
 //! An offset becomes visible only when its record is durable, so a consumer never resumes from an
 //! offset that a crash can roll back. An OffsetFetch waits for earlier commits.
@@ -7,22 +7,23 @@ use alloc::vec::Vec;
 
 use ottla_wire::{Str, Uuid};
 
-use super::{
-    Client, GroupConfig, Output, Ticket,
-    appends::{Change, Completion},
-    classic::GroupState,
-    records::StoredOffset,
-    request::{
-        CommitTopic, FetchedTopic, GroupError, OffsetCommit, OffsetDelete, OffsetFetch, Response,
-        TopicResults,
-    },
-    server_assigned::GroupType,
-    shard::{Group, GroupShard, Membership},
-    stale_commits::LastCommit,
-    timer::{TimerKey, TimerReason},
-    tombstones,
-};
 use crate::{
+    group::{
+        Client, GroupConfig, Output, Ticket,
+        appends::{Change, Completion},
+        classic::GroupState,
+        groups::{Group, Membership},
+        records::StoredOffset,
+        request::{
+            CommitTopic, FetchedTopic, GroupError, OffsetCommit, OffsetDelete, OffsetFetch,
+            Response, TopicResults,
+        },
+        server_assigned::GroupType,
+        shard::GroupShard,
+        stale_commits::LastCommit,
+        timer::{TimerKey, TimerReason},
+        tombstones,
+    },
     limits::GROUP_STRING_BYTES_MAX,
     time::{Duration, Instant, Now},
 };
@@ -44,19 +45,11 @@ impl GroupShard {
             return out.push(Output::Reply { ticket, response });
         }
         let mut changes = Vec::new();
+        let retention = request.retention_time_ms;
         let results = request
             .topics
             .iter()
-            .map(|topic| {
-                commit_topic(
-                    &self.config,
-                    now,
-                    &id,
-                    topic,
-                    request.retention_time_ms,
-                    &mut changes,
-                )
-            })
+            .map(|topic| commit_topic(&self.config, now, &id, topic, retention, &mut changes))
             .collect();
         let response = Response::OffsetCommit(Ok(results));
         if changes.is_empty() {
@@ -65,7 +58,7 @@ impl GroupShard {
         }
         self.record_last_commits(now, client.connected, request.generation_id, &changes);
         // A single batch makes the commit atomic.
-        self.count_writes(&changes, 1);
+        self.groups.count_writes(&changes, 1);
         self.append(now, changes, Completion::Reply(ticket, response), out);
     }
 
@@ -75,23 +68,15 @@ impl GroupShard {
         id: &Str,
         request: &OffsetCommit,
     ) -> Result<(), GroupError> {
-        if !self.groups.contains_key(id) {
-            if request.generation_id >= 0 {
-                return Err(if request.knows_group_id_not_found {
-                    GroupError::GroupIdNotFound
-                } else {
-                    GroupError::IllegalGeneration
-                });
-            }
-            // The first commit creates a group without members.
-            self.groups.insert(id.clone(), Group::new(now.wall));
+        if request.generation_id >= 0 && !self.groups.contains_key(id) {
+            return Err(if request.knows_group_id_not_found {
+                GroupError::GroupIdNotFound
+            } else {
+                GroupError::IllegalGeneration
+            });
         }
-        let group = match &self
-            .groups
-            .get(id)
-            .ok_or(GroupError::GroupIdNotFound)?
-            .membership
-        {
+        // The first commit creates a group without members.
+        let group = match &self.groups.get_or_create(id.clone(), now).membership {
             Membership::Classic(group) => group,
             Membership::Modern(group) => return group.validate_commit(request, false),
         };
@@ -163,8 +148,8 @@ impl GroupShard {
         ticket: Ticket,
         request: OffsetFetch,
     ) -> Option<OffsetFetch> {
-        let group = &request.group_id;
-        if self.groups.get(group).is_none_or(|g| g.pending_writes == 0) {
+        let group = self.groups.get(&request.group_id);
+        if !group.is_some_and(Group::has_offsets_in_flight) {
             return Some(request);
         }
         self.appends.park(ticket, request)
@@ -204,13 +189,47 @@ impl GroupShard {
         self.append_in_parts(now, changes, Completion::Reply(ticket, response), out);
     }
 
+    pub(super) fn delete(&mut self, now: Now, ticket: Ticket, id: &Str, out: &mut Vec<Output>) {
+        let reject = |error| Output::Reply {
+            ticket,
+            response: Response::Delete(Err(error)),
+        };
+        match self.groups.get(id).and_then(Group::modern) {
+            Some(group) if !group.is_empty() || group.has_share_state() => {
+                return out.push(reject(GroupError::NonEmptyGroup));
+            }
+            Some(_) => self.reconciler(now, out).retire(id),
+            None => {}
+        }
+        let group = self.groups.get_mut(id).and_then(Group::classic_mut);
+        let Some(group) = group.filter(|it| !it.is(GroupState::Dead)) else {
+            return out.push(reject(GroupError::GroupIdNotFound));
+        };
+        if !group.is(GroupState::Empty) {
+            return out.push(reject(GroupError::NonEmptyGroup));
+        }
+        let (id, since) = (id.detach(), group.state_since);
+        let mut changes = tombstones::of_group(&self.offsets, &self.appends, &id);
+        changes.push(Change::Group {
+            group: id.clone(),
+            value: None,
+        });
+        group.start_deletion(now.wall);
+        let completion = Completion::Deleted {
+            ticket: Some(ticket),
+            group: id,
+            since,
+        };
+        self.append_in_parts(now, changes, completion, out);
+    }
+
     pub(super) fn topics_deleted(
         &mut self,
         now: Now,
         topics: &[(Str, Uuid)],
         out: &mut Vec<Output>,
     ) {
-        self.forget_share_topics(now, topics, out);
+        self.reconciler(now, out).forget_share_topics(topics);
         let changes = tombstones::of_topics(&self.offsets, &self.appends, topics);
         self.append_tombstones(now, changes, out);
     }
@@ -237,12 +256,12 @@ impl GroupShard {
     }
 
     /// Writes tombstones for expired offsets, and for empty groups without remaining offsets.
-    pub(super) fn expire_offsets(&mut self, now: Now, out: &mut Vec<Output>) {
+    pub(in crate::group) fn expire_offsets(&mut self, now: Now, out: &mut Vec<Output>) {
         self.schedule_offset_expiry(now);
         let (mut changes, mut unused) = (Vec::new(), Vec::new());
-        for (id, group) in &self.groups {
+        for (id, group) in self.groups.iter() {
             // A commit in flight may supersede the durable offset, so wait for the next check.
-            if group.pending_writes > 0 {
+            if group.has_offsets_in_flight() {
                 continue;
             }
             let limit = (now.wall, self.config.offsets_retention);
@@ -262,7 +281,9 @@ impl GroupShard {
             }
         }
         self.append_tombstones(now, changes, out);
-        unused.iter().for_each(|id| self.retire(now, id, out));
+        unused
+            .iter()
+            .for_each(|id| self.reconciler(now, out).retire(id));
     }
 }
 

@@ -4,12 +4,11 @@ use alloc::vec::Vec;
 
 use ottla_wire::Str;
 
-use super::Rebalancer;
 use crate::{
     group::{
         Client, GroupError, Output, Response, Ticket,
         request::{Heartbeat, JoinGroup, JoinResult, LeaveGroup, MemberResult, SyncGroup},
-        shard::{Group, GroupShard, Membership, millis},
+        shard::{GroupShard, millis},
     },
     time::Now,
 };
@@ -22,32 +21,7 @@ fn check_id(id: &Str) -> Result<(), GroupError> {
 }
 
 impl GroupShard {
-    /// Runs a step of a classic group. `None` if there is no such group.
-    pub(in crate::group) fn with_classic<T>(
-        &mut self,
-        now: Now,
-        id: &Str,
-        out: &mut Vec<Output>,
-        step: impl FnOnce(&mut Rebalancer<'_>) -> T,
-    ) -> Option<T> {
-        // Timers and appends keep the map's key, because `id` may refer to a request's buffer.
-        let (id, entry) = self.groups.range_mut::<Str, _>(id..=id).next()?;
-        let Membership::Classic(group) = &mut entry.membership else {
-            return None;
-        };
-        Some(step(&mut Rebalancer {
-            id,
-            group,
-            rebalances: &mut entry.rebalances,
-            config: &self.config,
-            timers: &mut self.timers,
-            appends: &mut self.appends,
-            now,
-            out,
-        }))
-    }
-
-    pub(in crate::group) fn join(
+    pub(super) fn join(
         &mut self,
         now: Now,
         ticket: Ticket,
@@ -62,7 +36,7 @@ impl GroupShard {
             checked = checked.and(Err(GroupError::InvalidSessionTimeout));
         }
         if checked.is_ok() && request.member_id.is_empty() && !self.groups.contains_key(id) {
-            self.groups.insert(id.detach(), Group::new(now.wall));
+            self.groups.get_or_create(id.detach(), now);
         }
         let found = self.with_classic(now, id, out, |it| it.join(ticket, client, request, checked));
         if found.is_none() {
@@ -73,7 +47,7 @@ impl GroupShard {
         self.remove_if_unused(id);
     }
 
-    pub(in crate::group) fn sync(
+    pub(super) fn sync(
         &mut self,
         now: Now,
         ticket: Ticket,
@@ -88,7 +62,7 @@ impl GroupShard {
         out.extend(response.map(|response| Output::Reply { ticket, response }));
     }
 
-    pub(in crate::group) fn heartbeat(
+    pub(super) fn heartbeat(
         &mut self,
         now: Now,
         request: &Heartbeat,
@@ -99,7 +73,7 @@ impl GroupShard {
             .ok_or(GroupError::UnknownMemberId)?
     }
 
-    pub(in crate::group) fn leave(
+    pub(super) fn leave(
         &mut self,
         now: Now,
         request: &LeaveGroup,

@@ -5,14 +5,14 @@
 
 use alloc::vec::Vec;
 
-use super::{
-    Output, Ticket,
-    appends::{Completion, Transactional},
-    offsets::commit_topic,
-    request::{GroupError, OffsetCommit, Response, TxnOffsetCommit},
-    shard::{Group, GroupShard, Membership},
-};
 use crate::{
+    group::{
+        Output, Ticket,
+        appends::{Completion, Transactional},
+        groups::Membership,
+        request::{GroupError, OffsetCommit, Response, TxnOffsetCommit},
+        shard::{GroupShard, offsets::commit_topic},
+    },
     partition::{Marker, ProducerIdAndEpoch, Verification, VerificationError},
     time::Now,
 };
@@ -40,15 +40,10 @@ impl GroupShard {
         out: &mut Vec<Output>,
     ) {
         let (released, next) = self.verifier.on_verified(verification, result.is_ok());
+        let producer = verification.claim.producer;
         for (ticket, commit) in released {
             match result {
-                Ok(()) => self.commit_in_transaction(
-                    now,
-                    ticket,
-                    verification.claim.producer,
-                    &commit,
-                    out,
-                ),
+                Ok(()) => self.commit_in_transaction(now, ticket, producer, &commit, out),
                 Err(error) => out.push(Output::Reply {
                     ticket,
                     response: Response::OffsetCommit(Err(error.into())),
@@ -77,17 +72,11 @@ impl GroupShard {
         if changes.is_empty() {
             return out.push(Output::Reply { ticket, response });
         }
-        self.groups
-            .entry(id)
-            .or_insert_with(|| Group::new(now.wall));
-        self.count_writes(&changes, 1);
+        self.groups.get_or_create(id, now);
+        self.groups.count_writes(&changes, 1);
         let kind = Some(Transactional::Offsets(producer));
-        self.append_as(
-            now,
-            (kind, changes),
-            Completion::Reply(ticket, response),
-            out,
-        );
+        let completion = Completion::Reply(ticket, response);
+        self.append_as(now, (kind, changes), completion, out);
     }
 
     fn validate_txn_commit(&self, request: &OffsetCommit) -> Result<(), GroupError> {
@@ -129,12 +118,8 @@ impl GroupShard {
     ) {
         self.verifier.on_marker(&marker);
         let completion = Completion::Reply(ticket, Response::Marker(Ok(())));
-        self.append_as(
-            now,
-            (Some(Transactional::Marker(marker)), Vec::new()),
-            completion,
-            out,
-        );
+        let kind = Some(Transactional::Marker(marker));
+        self.append_as(now, (kind, Vec::new()), completion, out);
     }
 
     /// Applies or discards the offsets of a producer's open transaction.

@@ -4,14 +4,17 @@ use alloc::vec::Vec;
 
 use ottla_wire::Str;
 
-use super::{
-    AppendFailure, Output,
-    appends::{Change, Completion, Transactional, Write},
-    classic::{ClassicGroup, GroupState, Replacement},
-    request::{GroupError, Response},
-    shard::{Group, GroupShard, to_error_response},
+use crate::{
+    group::{
+        AppendFailure, Output,
+        appends::{Change, Completion, Transactional, Write},
+        classic::{ClassicGroup, GroupState, Replacement},
+        groups::Group,
+        request::{GroupError, Response},
+        shard::{GroupShard, to_error_response},
+    },
+    time::Now,
 };
-use crate::time::Now;
 
 impl GroupShard {
     /// Appends the changes as one batch, after all earlier appends.
@@ -52,32 +55,15 @@ impl GroupShard {
         for change in changes {
             let size = change.record().map_or(0, |record| record.size());
             if bytes + size > self.appends.batch_bytes_max() && !part.is_empty() {
-                self.count_writes(&part, 1);
+                self.groups.count_writes(&part, 1);
                 self.append(now, core::mem::take(&mut part), Completion::Nothing, out);
                 bytes = 0;
             }
             bytes += size;
             part.push(change);
         }
-        self.count_writes(&part, 1);
+        self.groups.count_writes(&part, 1);
         self.append(now, part, completion, out);
-    }
-
-    /// Adds `by` to `pending_writes` of each group whose offsets the changes affect.
-    pub(super) fn count_writes(&mut self, changes: &[Change], by: isize) {
-        let mut last: Option<&Str> = None;
-        for change in changes
-            .iter()
-            .filter(|c| matches!(c, Change::Offset { .. }))
-        {
-            if last == Some(change.group()) {
-                continue;
-            }
-            last = Some(change.group());
-            if let Some(group) = self.groups.get_mut(change.group()) {
-                group.pending_writes = group.pending_writes.saturating_add_signed(by);
-            }
-        }
     }
 
     /// Applies the changes of a durable append.
@@ -124,7 +110,7 @@ impl GroupShard {
         result: Result<(), AppendFailure>,
         out: &mut Vec<Output>,
     ) {
-        self.count_writes(&write.changes, -1);
+        self.groups.count_writes(&write.changes, -1);
         let runs = write.changes.chunk_by(|a, b| a.group() == b.group());
         let touched: Vec<Str> = runs.map(|run| run[0].group().clone()).collect();
         if result.is_ok() {
@@ -185,7 +171,7 @@ impl GroupShard {
                 let id = group.clone();
                 self.with_classic(now, &id, out, |it| it.on_appended(completion, error));
             }
-            Completion::Flushed(group) => self.on_flushed(now, &group, result, out),
+            Completion::Flushed(group) => self.reconciler(now, out).on_flushed(&group, result),
         }
     }
 }

@@ -2,11 +2,12 @@
 
 use alloc::{sync::Arc, vec::Vec};
 
-use super::{
-    Client, GroupShard, Input, Output, Request, Response, server_assigned::Topics, shard::Phase,
-};
 use crate::{
     coordinator::{self, Append, Coordinator, Entry},
+    group::{
+        Client, GroupShard, Input, Output, Request, Response, server_assigned::Topics,
+        shard::Phase, timer::TimerKey,
+    },
     partition::Verification,
     time::{Instant, Now},
 };
@@ -79,7 +80,7 @@ impl Coordinator for GroupShard {
     }
 
     fn next_expiration(&self) -> Option<Instant> {
-        self.timers.due(&super::timer::TimerKey::OffsetExpiry)
+        self.timers.due(&TimerKey::OffsetExpiry)
     }
 
     fn deadline(&self) -> Option<Instant> {
@@ -93,7 +94,7 @@ impl GroupShard {
         self.phase == Phase::Active
     }
 
-    /// Whether the handling of `request` may read the cluster's topics. See `try_modern`.
+    /// Whether `request` may read the cluster's topics. See `Reconciler::try_request`.
     pub(crate) fn reads_topics(&self, request: &Request) -> bool {
         let id = match request {
             Request::Modern(_) => return true,

@@ -14,16 +14,20 @@ use bytes::Bytes;
 use ottla_wire::{Str, Uuid};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Input, Output, Record,
-    appends::Change,
-    classic::ClassicGroup,
-    records::{Parsed, parse},
-    server_assigned::LoadedRecords,
-    shard::{Group, GroupShard, Phase},
-    tombstones,
+use crate::{
+    group::{
+        Input, Output, Record,
+        appends::Change,
+        classic::ClassicGroup,
+        groups::Group,
+        offset_store::OffsetKey,
+        records::{Parsed, StoredOffset, parse},
+        server_assigned::LoadedRecords,
+        shard::{GroupShard, Phase},
+        tombstones,
+    },
+    time::{Now, Timestamp},
 };
-use crate::time::{Now, Timestamp};
 
 /// What a loading shard defers until it has read its log. Empty in every other phase.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -64,51 +68,27 @@ impl GroupShard {
     }
 
     fn replay(&mut self, now: Now, record: &Record, producer_id: Option<i64>) {
-        match (parse(record), producer_id) {
+        match parse(record) {
             // Another broker may need the record, and the cleaner keeps it.
-            (Parsed::Unknown, _) => {}
-            (
-                Parsed::Offset {
-                    group,
-                    topic,
-                    partition,
-                    stored: Some(stored),
-                },
-                Some(producer),
-            ) => {
-                self.groups
-                    .entry(group.clone())
-                    .or_insert_with(|| Group::new(now.wall));
-                self.offsets
-                    .apply_pending(producer, (group, topic, partition), stored);
+            Parsed::Unknown => {}
+            Parsed::Offset {
+                group,
+                topic,
+                partition,
+                stored,
+            } => match (producer_id, stored) {
+                (Some(producer), Some(stored)) => {
+                    self.groups.get_or_create(group.clone(), now);
+                    self.offsets
+                        .apply_pending(producer, (group, topic, partition), stored);
+                }
+                (_, stored) => self.apply_offset(now, (group, topic, partition), stored),
+            },
+            Parsed::Modern(group, kind, part) => {
+                let loaded = self.load.records.entry(group).or_default();
+                loaded.insert(kind, part, record.value.as_ref());
             }
-            (
-                Parsed::Offset {
-                    group,
-                    topic,
-                    partition,
-                    stored,
-                },
-                _,
-            ) => {
-                self.apply(
-                    now,
-                    Change::Offset {
-                        group,
-                        topic,
-                        partition,
-                        stored,
-                    },
-                );
-            }
-            (Parsed::Modern(group, kind, part), _) => {
-                self.load.records.entry(group).or_default().insert(
-                    kind,
-                    part,
-                    record.value.as_ref(),
-                );
-            }
-            (Parsed::Group { group, restored }, _) => {
+            Parsed::Group { group, restored } => {
                 if let Some(loaded) = self.load.records.get_mut(&group) {
                     loaded.supersede();
                 }
@@ -135,33 +115,28 @@ impl GroupShard {
                 topic,
                 partition,
                 stored,
-            } => {
-                if stored.is_some() {
-                    self.groups
-                        .entry(group.clone())
-                        .or_insert_with(|| Group::new(now.wall));
-                } else if let Some(entry) = self
-                    .groups
-                    .get_mut(&group)
-                    .filter(|it| it.pending_writes == 0)
-                {
-                    // Otherwise a newer commit may be in flight after the tombstone.
-                    entry.last_commits.forget(&topic, partition);
-                }
-                self.offsets.apply((group, topic, partition), stored);
-            }
+            } => self.apply_offset(now, (group, topic, partition), stored),
             Change::Group { group, value } => {
                 if value.is_none() && !self.groups.contains_key(&group) {
                     return;
                 }
-                let entry = self
-                    .groups
-                    .entry(group)
-                    .or_insert_with(|| Group::new(now.wall));
-                entry.record = value;
+                self.groups.get_or_create(group, now).record = value;
             }
             Change::Modern { .. } => {}
         }
+    }
+
+    fn apply_offset(&mut self, now: Now, key: OffsetKey, stored: Option<StoredOffset>) {
+        let (group, topic, partition) = key;
+        if stored.is_some() {
+            self.groups.get_or_create(group.clone(), now);
+        } else if let Some(entry) = self.groups.get_mut(&group)
+            && !entry.has_offsets_in_flight()
+        {
+            // Otherwise a newer commit may be in flight after the tombstone.
+            entry.last_commits.forget(&topic, partition);
+        }
+        self.offsets.apply((group, topic, partition), stored);
     }
 
     /// Finishes loading, and applies what has happened meanwhile.
@@ -171,7 +146,7 @@ impl GroupShard {
         for (producer_id, committed) in load.ended_transactions {
             self.end_transaction(producer_id, committed);
         }
-        self.install_loaded(now, load.records, out);
+        self.reconciler(now, out).install_loaded(load.records);
         let ids: Vec<Str> = self.groups.keys().cloned().collect();
         for id in ids {
             self.remove_if_unused(&id);

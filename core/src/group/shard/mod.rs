@@ -1,114 +1,36 @@
 //! The shard's state, and the dispatch of its inputs.
 
-use alloc::{boxed::Box, collections::BTreeMap, sync::Arc, vec::Vec};
+mod classic;
+mod invariants;
+mod offsets;
+mod replay;
+mod runtime;
+mod transactional;
+mod writes;
 
-use bytes::Bytes;
+use alloc::{sync::Arc, vec::Vec};
+
 use ottla_wire::Str;
 use serde::{Deserialize, Serialize};
 
+use self::replay::Load;
 use super::{
     Client, Input, Output, Ticket,
     appends::Appends,
-    classic::ClassicGroup,
+    classic::{ClassicGroup, Rebalancer},
     config::GroupConfig,
+    groups::{Group, Groups},
     member::Member,
-    monitoring::Rebalances,
     offset_store::OffsetStore,
-    replay::Load,
     request::{GroupError, JoinResult, OffsetCommit, Request, Response},
-    server_assigned::{ModernGroup, Settings, Topics, WriteQueue},
-    stale_commits::LastCommits,
+    server_assigned::{Reconciler, Settings, Topics},
     timer::{TimerKey, TimerReason, Timers},
 };
 use crate::{
     limits::GROUP_PAUSE_THRESHOLD,
     partition::Verifier,
-    time::{Duration, Instant, Now, Timestamp},
+    time::{Duration, Instant, Now},
 };
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Membership {
-    Classic(Box<ClassicGroup>),
-    Modern(Box<ModernGroup>),
-}
-
-/// A group. Its offsets are in the [`OffsetStore`].
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Group {
-    pub(super) membership: Membership,
-    /// The records of a modern membership, current or earlier, that must be written.
-    pub(super) writes: WriteQueue,
-    /// The members' last commits, durable or not.
-    pub(super) last_commits: LastCommits,
-    /// The latest classic group record: durable, or part of a downgrade. `None` if there is none.
-    #[serde(with = "crate::group::redact::group_value")]
-    pub(super) record: Option<Bytes>,
-    /// The number of pending appends that change the offsets.
-    pub(super) pending_writes: usize,
-    pub(super) rebalances: Rebalances,
-}
-
-impl Group {
-    pub(super) fn new(now: Timestamp) -> Self {
-        Self {
-            membership: Membership::Classic(ClassicGroup::new(now).into()),
-            writes: WriteQueue::default(),
-            last_commits: LastCommits::default(),
-            record: None,
-            pending_writes: 0,
-            rebalances: Rebalances::default(),
-        }
-    }
-
-    pub(super) fn classic(&self) -> Option<&ClassicGroup> {
-        match &self.membership {
-            Membership::Classic(group) => Some(group),
-            Membership::Modern(_) => None,
-        }
-    }
-
-    pub(super) fn classic_mut(&mut self) -> Option<&mut ClassicGroup> {
-        match &mut self.membership {
-            Membership::Classic(group) => Some(group),
-            Membership::Modern(_) => None,
-        }
-    }
-
-    pub(super) fn modern(&self) -> Option<&ModernGroup> {
-        match &self.membership {
-            Membership::Classic(_) => None,
-            Membership::Modern(group) => Some(group),
-        }
-    }
-
-    pub(super) fn modern_mut(&mut self) -> Option<&mut ModernGroup> {
-        match &mut self.membership {
-            Membership::Classic(_) => None,
-            Membership::Modern(group) => Some(group),
-        }
-    }
-
-    /// The generation, or the group epoch.
-    pub(super) fn generation(&self) -> i32 {
-        match &self.membership {
-            Membership::Classic(group) => group.generation,
-            Membership::Modern(group) => group.epoch,
-        }
-    }
-
-    /// Whether the group is classic, and has neither a member nor a pending one.
-    pub(super) fn is_empty_classic(&self) -> bool {
-        self.classic().is_some_and(ClassicGroup::is_vacant)
-    }
-
-    /// Whether the group has no state besides its offsets.
-    fn is_unused(&self) -> bool {
-        self.is_empty_classic()
-            && self.writes.is_idle()
-            && self.record.is_none()
-            && self.pending_writes == 0
-    }
-}
 
 /// The shard's lifecycle. Only an active shard serves requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,15 +49,15 @@ pub(super) enum Phase {
 /// leader epoch needs a new shard.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct GroupShard {
-    pub(super) config: GroupConfig,
-    pub(super) settings: Arc<Settings>,
-    pub(super) groups: BTreeMap<Str, Group>,
-    pub(super) timers: Timers,
-    pub(super) phase: Phase,
-    pub(super) appends: Appends,
-    pub(super) offsets: OffsetStore,
-    pub(super) verifier: Verifier<OffsetCommit>,
-    pub(super) load: Load,
+    config: GroupConfig,
+    settings: Arc<Settings>,
+    groups: Groups,
+    timers: Timers,
+    phase: Phase,
+    appends: Appends,
+    offsets: OffsetStore,
+    verifier: Verifier<OffsetCommit>,
+    load: Load,
 }
 
 impl GroupShard {
@@ -151,7 +73,7 @@ impl GroupShard {
         Self {
             config,
             settings,
-            groups: BTreeMap::new(),
+            groups: Groups::default(),
             timers: Timers::default(),
             phase: Phase::Loading,
             appends: Appends::new(),
@@ -180,12 +102,50 @@ impl GroupShard {
         // request may arrive before the timer.
         let due = self.timers.next().map(|(at, _)| at);
         if due.is_some_and(|at| now.monotonic.since(at) > GROUP_PAUSE_THRESHOLD) {
-            self.renew_sessions(now);
+            self.renew_sessions(now, out);
         }
         self.handle(now, input, topics, out);
         if let Some(sampled) = sampled {
             super::probe::MACHINE.report(sampled, self.abstract_state());
         }
+    }
+
+    pub(super) fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    pub(super) fn groups(&self) -> &Groups {
+        &self.groups
+    }
+
+    #[cfg(test)]
+    pub(super) fn groups_mut(&mut self) -> &mut Groups {
+        &mut self.groups
+    }
+
+    pub(super) fn offsets(&self) -> &OffsetStore {
+        &self.offsets
+    }
+
+    pub(super) fn appends(&self) -> &Appends {
+        &self.appends
+    }
+
+    /// Runs a step of a classic group. `None` if there is no such group.
+    fn with_classic<T>(
+        &mut self,
+        now: Now,
+        id: &Str,
+        out: &mut Vec<Output>,
+        step: impl FnOnce(&mut Rebalancer<'_>) -> T,
+    ) -> Option<T> {
+        let shared = (&self.config, &mut self.timers, &mut self.appends);
+        Rebalancer::new((&mut self.groups, id), shared, now, out).map(|mut it| step(&mut it))
+    }
+
+    fn reconciler<'a>(&'a mut self, now: Now, out: &'a mut Vec<Output>) -> Reconciler<'a> {
+        let shared = (&self.config, &mut self.timers, &mut self.appends);
+        Reconciler::new((&mut self.groups, &self.settings), shared, now, out)
     }
 
     fn handle(&mut self, now: Now, input: Input, topics: &Topics, out: &mut Vec<Output>) {
@@ -226,7 +186,9 @@ impl GroupShard {
             Input::Timer => self.fire_timers(now, out),
         }
         if cfg!(debug_assertions) {
-            self.assert_invariants();
+            // Each check is independent of the number of groups and members.
+            self.assert_unloaded_shard_is_empty();
+            self.appends.assert_consecutive();
         }
     }
 
@@ -249,7 +211,8 @@ impl GroupShard {
             });
             return;
         }
-        let Some(request) = self.try_modern(now, (ticket, client, request), topics, out) else {
+        let mut reconciler = self.reconciler(now, out);
+        let Some(request) = reconciler.try_request((ticket, client, request), topics) else {
             return;
         };
         let response = match request {
@@ -272,8 +235,8 @@ impl GroupShard {
             }
             Request::Marker(marker) => return self.write_marker(now, ticket, marker, out),
             Request::Modern(_) => request.error_response(GroupError::InvalidRequest),
-            Request::Describe(group) => Response::Describe(self.describe(&group)),
-            Request::List(filter) => Response::List(Ok(self.list(&filter))),
+            Request::Describe(group) => Response::Describe(self.groups.describe(&group)),
+            Request::List(filter) => Response::List(Ok(self.groups.list(&filter))),
             Request::Delete(group) => return self.delete(now, ticket, &group, out),
         };
         out.push(Output::Reply { ticket, response });
@@ -281,7 +244,7 @@ impl GroupShard {
 
     /// Drops a group that has no state and no record in flight. A record that became durable later
     /// would re-create the group without its generation.
-    pub(super) fn remove_if_unused(&mut self, id: &Str) {
+    fn remove_if_unused(&mut self, id: &Str) {
         if self.groups.get(id).is_some_and(Group::is_unused)
             && !self.offsets.has_any(id)
             && !self.appends.changes().any(|c| c.group() == id)
@@ -297,7 +260,7 @@ impl GroupShard {
         let error = GroupError::NotCoordinator;
         self.appends.abandon(error, out);
         self.load = Load::default();
-        for group in core::mem::take(&mut self.groups).values_mut() {
+        for (_, group) in core::mem::take(&mut self.groups).iter_mut() {
             group.writes.fail_responses(error, out);
             for member in group.classic().into_iter().flat_map(ClassicGroup::members) {
                 fail_waiting_requests(member, error, out);
@@ -320,13 +283,15 @@ impl GroupShard {
                     match self.with_classic(now, &group, out, |it| it.session_expired(&member)) {
                         Some(true) => self.remove_if_unused(&group),
                         Some(false) => {}
-                        None => self.fence_member(now, (&group, &member), reason, out),
+                        None => self
+                            .reconciler(now, out)
+                            .fence_member((&group, &member), reason),
                     }
                 }
-                TimerKey::Revocation(group, member) => {
-                    self.fence_member(now, (&group, &member), reason, out)
-                }
-                TimerKey::Write(group) => self.flush(now, &group, out),
+                TimerKey::Revocation(group, member) => self
+                    .reconciler(now, out)
+                    .fence_member((&group, &member), reason),
+                TimerKey::Write(group) => self.reconciler(now, out).flush(&group),
                 TimerKey::Join(group) | TimerKey::PendingSync(group) => {
                     self.with_classic(now, &group, out, |it| it.on_timer(reason));
                 }
@@ -336,15 +301,15 @@ impl GroupShard {
     }
 
     /// Restarts all session timeouts, as after loading.
-    fn renew_sessions(&mut self, now: Now) {
-        for (id, group) in &mut self.groups {
+    fn renew_sessions(&mut self, now: Now, out: &mut Vec<Output>) {
+        for (id, group) in self.groups.iter_mut() {
             if let Some(group) = group.classic_mut() {
                 group.on_pause(now, id, &mut self.timers);
             }
         }
         let modern = self.groups.iter().filter(|(_, it)| it.modern().is_some());
         for id in modern.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
-            self.renew_modern_sessions(now, &id);
+            self.reconciler(now, out).renew_sessions(&id);
         }
     }
 }

@@ -1,16 +1,9 @@
 //! Internal invariants of [`GroupShard`], asserted after every step when debug assertions are on.
-//!
-//! Each check is independent of the number of groups and members.
 
-use super::shard::{GroupShard, Phase};
+use super::{GroupShard, Phase};
 
 impl GroupShard {
-    pub(super) fn assert_invariants(&self) {
-        self.assert_unloaded_shard_is_empty();
-        self.appends.assert_consecutive();
-    }
-
-    fn assert_unloaded_shard_is_empty(&self) {
+    pub(super) fn assert_unloaded_shard_is_empty(&self) {
         if self.phase != Phase::Unloaded {
             return;
         }
