@@ -137,9 +137,9 @@ impl<I: Io> Admin<I> {
         let described = response.groups.first().ok_or_else(missing)?;
         // DescribeGroups knows only classic groups.
         if described.group_state == "Dead"
-            && let Some(modern) = self.describe_modern_group(&group).await?
+            && let Some(described) = self.describe_server_assigned_group(&group).await?
         {
-            return Ok(modern);
+            return Ok(described);
         }
         BrokerError::check(described.error_code, described.error_message.as_deref())?;
         Ok(description(described, coordinator))

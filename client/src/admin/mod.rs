@@ -20,11 +20,11 @@
 mod cluster;
 mod configs;
 mod groups;
-mod modern_groups;
 mod nodes;
 mod partitions;
 mod records;
 mod security;
+mod server_assigned_groups;
 #[cfg(test)]
 mod tests;
 mod topics;
@@ -35,10 +35,10 @@ pub use configs::{
     AlterOp, ConfigAlteration, ConfigEntry, ConfigResource, ConfigSource, ResourceType,
 };
 pub use groups::{GroupDescription, GroupListing, MemberDescription};
-pub use modern_groups::ShareOffset;
 pub use nodes::{ControllerListener, RegisteredBroker, Registrations};
 pub use partitions::{ElectionType, PerPartition, Reassignment};
 pub use security::QuotaEntity;
+pub use server_assigned_groups::ShareOffset;
 pub use topics::{CreatedTopic, NewTopic};
 pub use transactions::{TransactionDescription, TransactionListing};
 

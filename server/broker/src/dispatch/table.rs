@@ -303,8 +303,8 @@ apis! {
         auth Cluster(CLUSTER_ACTION), quota Exempt, route local;
     ConsumerGroupHeartbeat: ConsumerGroupHeartbeatRequest, 0..=1, consumer_group_heartbeat::handle,
         auth Group(READ), quota Time, route local,
-        stale_if |response| modern::is_late(response.error_code);
-    ConsumerGroupDescribe: ConsumerGroupDescribeRequest, 0..=1, describe_modern_groups::consumer,
+        stale_if |response| server_assigned::is_late(response.error_code);
+    ConsumerGroupDescribe: ConsumerGroupDescribeRequest, 0..=1, describe_server_assigned::consumer,
         auth Each(DESCRIBE, GROUP), quota Time, route local;
     ControllerRegistration: ControllerRegistrationRequest, 0..=0, controller_registration::handle,
         auth Cluster(CLUSTER_ACTION), quota Exempt, route local;
@@ -320,8 +320,8 @@ apis! {
         auth InHandler, quota Time, route local;
     ShareGroupHeartbeat: ShareGroupHeartbeatRequest, 1..=1, share_group_heartbeat::handle,
         auth Group(READ), quota Time, route local,
-        stale_if |response| modern::is_late(response.error_code);
-    ShareGroupDescribe: ShareGroupDescribeRequest, 1..=1, describe_modern_groups::share,
+        stale_if |response| server_assigned::is_late(response.error_code);
+    ShareGroupDescribe: ShareGroupDescribeRequest, 1..=1, describe_server_assigned::share,
         auth Each(DESCRIBE, GROUP), quota Time, route local;
     ShareFetch: ShareFetchRequest, 1..=2, share_fetch::fetch,
         auth Own, quota Bytes, route local;
@@ -345,8 +345,8 @@ apis! {
         auth Cluster(CLUSTER_ACTION), quota Exempt, route local;
     StreamsGroupHeartbeat: StreamsGroupHeartbeatRequest, 0..=0, streams_group_heartbeat::handle,
         auth Group(READ), quota Time, route local,
-        stale_if |response| modern::is_late(response.error_code);
-    StreamsGroupDescribe: StreamsGroupDescribeRequest, 0..=0, describe_modern_groups::streams,
+        stale_if |response| server_assigned::is_late(response.error_code);
+    StreamsGroupDescribe: StreamsGroupDescribeRequest, 0..=0, describe_server_assigned::streams,
         auth Each(DESCRIBE, GROUP), quota Time, route local;
     DescribeShareGroupOffsets: DescribeShareGroupOffsetsRequest, 0..=1, share_offsets::describe,
         auth Each(DESCRIBE, GROUP), quota Time, route local;

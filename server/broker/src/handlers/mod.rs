@@ -41,7 +41,7 @@ mod topics;
 pub(crate) use self::{
     cluster::telemetry,
     groups::{
-        consumer_group_heartbeat, describe_modern_groups, modern, share_group_heartbeat,
+        consumer_group_heartbeat, describe_server_assigned, server_assigned, share_group_heartbeat,
         share_offsets, share_state, streams_group_heartbeat, txn_offset_commit,
     },
     producers::{add_offsets_to_txn, add_partitions_to_txn, end_txn},

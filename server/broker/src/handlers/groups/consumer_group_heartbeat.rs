@@ -12,7 +12,7 @@ use ottla_wire::{
     messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse},
 };
 
-use super::modern::{Failure, check_enabled, check_topics, failed, failure, try_call};
+use super::server_assigned::{Failure, check_enabled, check_topics, failed, failure, try_call};
 use crate::{broker::Broker, context::RequestContext};
 
 pub(crate) async fn handle<I: Io>(

@@ -7,7 +7,7 @@ use ottla_io::Io;
 use ottla_wire::messages::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 
 use super::{
-    modern::{Failure, call, check_enabled, check_topics, failed},
+    server_assigned::{Failure, call, check_enabled, check_topics, failed},
     share_offsets::initialize_subscribed,
 };
 use crate::{broker::Broker, context::RequestContext};

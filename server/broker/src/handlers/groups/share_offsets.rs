@@ -38,7 +38,7 @@ use ottla_wire::{
 
 use super::{
     find_coordinator::ensure_topic,
-    modern::{Failure, call, check_enabled, failed},
+    server_assigned::{Failure, call, check_enabled, failed},
 };
 use crate::{
     broker::Broker,

@@ -16,7 +16,7 @@ use ottla_wire::{
     },
 };
 
-use super::modern::{Failure, call, check_enabled, check_topics, failed};
+use super::server_assigned::{Failure, call, check_enabled, check_topics, failed};
 use crate::{
     broker::Broker,
     context::RequestContext,

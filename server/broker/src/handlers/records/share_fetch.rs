@@ -26,7 +26,7 @@ use crate::{
     context::RequestContext,
     handlers::{
         errors,
-        groups::modern::{Failure, check_enabled, failed},
+        groups::server_assigned::{Failure, check_enabled, failed},
         partition_lookup,
     },
     share::{FetchError, Fetched, ShareFetch},

@@ -22,7 +22,7 @@ pub(crate) type Failure = (ErrorCode, Str);
 /// A response with only an error.
 macro_rules! failed {
     ($($response:ident)::+, $failure:expr $(, $field:ident: $value:expr)*) => {{
-        let (code, message): $crate::handlers::groups::modern::Failure = $failure;
+        let (code, message): $crate::handlers::groups::server_assigned::Failure = $failure;
         $($response)::+ {
             error_code: code as i16,
             error_message: Some(message),

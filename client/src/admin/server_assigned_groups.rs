@@ -97,7 +97,7 @@ fn inputs<'a>(
 impl<I: Io> Admin<I> {
     /// Describes a group that is not classic. A streams member's assignment is the input of its
     /// active tasks.
-    pub(super) async fn describe_modern_group(
+    pub(super) async fn describe_server_assigned_group(
         &self,
         id: &Str,
     ) -> Result<Option<GroupDescription>, AdminError> {

@@ -9,7 +9,7 @@ use ottla_core::{
 use ottla_io::Io;
 use ottla_wire::{Str, messages::*};
 
-use super::modern::{call, check_enabled, check_topics, failed};
+use super::server_assigned::{call, check_enabled, check_topics, failed};
 use crate::{broker::Broker, context::RequestContext};
 
 /// Defines a handler. The caller must be allowed to describe the topics that a description names.
