@@ -1,4 +1,4 @@
-//! A store in a local directory.
+//! A store in a local directory: a [`FolderStore`] with renames and the loader's own lock.
 
 use std::{
     collections::BTreeSet,
@@ -11,13 +11,15 @@ use std::{
 
 use bytes::Bytes;
 use ottla_io::{
-    Disk, File as _, Io, OpenMode, TaskLost,
-    objects::{FolderStore, ObjectStore as _},
+    Disk, File as _, Io, TaskLost,
+    objects::{FolderStore, FolderWriter, ObjectStore as _, found, sync_parent},
 };
 
 use super::store::{Store, StoreError, StoreFile};
 use crate::sync::lock;
 
+/// Loaders of all releases must lock the same file.
+const LOCK: &str = ".ottla-load.lock";
 /// The retry interval while another writer holds the directory's lock.
 const LOCK_RETRY: Duration = Duration::from_millis(20);
 
@@ -31,12 +33,7 @@ pub struct LocalStore<I: Io> {
 }
 
 /// A file that is being written to a [`LocalStore`].
-pub struct LocalFile<I: Io> {
-    disk: I::Disk,
-    file: <I::Disk as Disk>::File,
-    path: PathBuf,
-    len: u64,
-}
+pub struct LocalFile<I: Io>(FolderWriter<I::Disk>);
 
 impl<I: Io> LocalStore<I> {
     /// Creates a store in `root`. The directory is created on first use.
@@ -48,8 +45,7 @@ impl<I: Io> LocalStore<I> {
         }
     }
 
-    /// The same directory as an object store. Writes do not go through it, because loaders of all
-    /// releases must share one lock file, and sync a file only when they close it.
+    /// As a field, it would make this type lose `UnwindSafe`.
     fn folder(&self) -> FolderStore<I> {
         FolderStore::new(self.io.clone(), self.root.to_path_buf())
     }
@@ -62,48 +58,22 @@ impl<I: Io> LocalStore<I> {
         if lock(&self.created_dirs).contains(parent) {
             return Ok(());
         }
-        let disk = self.io.disk();
-        disk.create_dir_all(parent).await?;
-        let below = parent
-            .ancestors()
-            .take_while(|one| one.starts_with(&self.root));
-        let above = self.root.parent().filter(|one| !one.as_os_str().is_empty());
-        for directory in below.chain(above) {
-            disk.sync_dir(directory).await?;
-        }
+        self.folder().create_directory(parent).await?;
+        sync_parent(self.io.disk(), &self.root).await?;
         lock(&self.created_dirs).insert(parent.to_owned());
         Ok(())
     }
 
-    async fn sync_parent(&self, path: &Path) -> std::io::Result<()> {
-        match path.parent() {
-            Some(parent) => self.io.disk().sync_dir(parent).await,
-            None => Ok(()),
-        }
-    }
-
     /// The file's size, or `None` if it does not exist.
     async fn len(&self, path: &Path) -> std::io::Result<Option<u64>> {
-        match self.io.disk().metadata(path).await {
-            Ok(found) => Ok(Some(found.len)),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        found(self.io.disk().metadata(path).await.map(|it| it.len))
     }
 
     /// Writes a small file atomically. Returns false if it exists and `overwrite` is not set.
     async fn put(&self, path: &Path, contents: Bytes, overwrite: bool) -> std::io::Result<bool> {
         self.create_parent(path).await?;
         // A rename overwrites its target, so writers of all processes must hold the lock.
-        let locked = self.root.join(".ottla-load.lock");
-        let held = loop {
-            match self.io.disk().lock(&locked).await {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    self.io.sleep(LOCK_RETRY).await
-                }
-                other => break other?,
-            }
-        };
+        let held = self.folder().lock(LOCK, LOCK_RETRY, None).await?;
         let (directory, path) = (self.clone(), path.to_owned());
         // The caller may time out during the write. A separate task holds the lock until the write
         // has completed.
@@ -137,7 +107,7 @@ impl<I: Io> LocalStore<I> {
                 }
             }
         }
-        self.sync_parent(to).await?;
+        sync_parent(self.io.disk(), to).await?;
         Ok(true)
     }
 }
@@ -164,34 +134,20 @@ impl<I: Io> Store for LocalStore<I> {
         let path = self.root.join(name);
         let open = async {
             self.create_parent(&path).await?;
-            self.io.disk().open(&path, OpenMode::CreateNew).await
+            FolderWriter::create(self.io.disk(), &path).await
         };
-        let file = open.await.map_err(failed("create", &path))?;
-        Ok(LocalFile {
-            disk: self.io.disk().clone(),
-            file,
-            path,
-            len: 0,
-        })
+        open.await.map(LocalFile).map_err(failed("create", &path))
     }
 
     async fn read(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
         let path = self.root.join(name);
-        match self.io.disk().read(&path).await {
-            Ok(bytes) => Ok(Some(bytes)),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(failed("read", &path)(error)),
-        }
+        found(self.io.disk().read(&path).await).map_err(failed("read", &path))
     }
 
     async fn read_part(&self, name: &str, part: Range<u64>) -> Result<Option<Bytes>, StoreError> {
         let path = self.root.join(name);
         let part = part.start..part.end.max(part.start);
-        match self.folder().get_range(name, part).await {
-            Ok(bytes) => Ok(Some(bytes)),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(failed("read", &path)(error)),
-        }
+        found(self.folder().get_range(name, part).await).map_err(failed("read", &path))
     }
 
     async fn put_new(&self, name: &str, contents: Bytes) -> Result<bool, StoreError> {
@@ -225,28 +181,19 @@ impl<I: Io> Store for LocalStore<I> {
 
 impl<I: Io> StoreFile for LocalFile<I> {
     async fn write(&mut self, pieces: Vec<Bytes>) -> Result<(), StoreError> {
-        let len = pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
-        let written = self.file.write_at(self.len, pieces).await;
-        written.map_err(failed("write", &self.path))?;
-        self.len += len;
-        Ok(())
+        let written = self.0.append(pieces).await;
+        written.map_err(failed("write", &self.0.path))
     }
 
     async fn close(self) -> Result<u64, StoreError> {
-        let synced = async {
-            self.file.sync_data().await?;
-            if let Some(directory) = self.path.parent() {
-                // A committed file's directory entry must survive a power loss.
-                self.disk.sync_dir(directory).await?;
-            }
-            self.file.len().await
-        };
-        let len = synced.await.map_err(failed("sync", &self.path))?;
-        match len == self.len {
+        let (path, written) = (&self.0.path, self.0.len);
+        self.0.sync().await.map_err(failed("sync", path))?;
+        let len = self.0.file.len().await.map_err(failed("sync", path))?;
+        match len == written {
             true => Ok(len),
             false => Err(StoreError::transient(
-                format!("close {}", self.path.display()),
-                format!("the file has {len} bytes, but {} were written", self.len),
+                format!("close {}", path.display()),
+                format!("the file has {len} bytes, but {written} were written"),
             )),
         }
     }

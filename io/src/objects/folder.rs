@@ -1,4 +1,6 @@
 //! An object store in a directory. Several processes may share it.
+//!
+//! The loader's `LocalStore` is built from the hidden items.
 
 use std::{
     fmt,
@@ -11,6 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use ottla_core::time::Instant;
 use tokio::sync::Mutex;
 
 use super::{ObjectStore, ObjectWriter, Version, version_of};
@@ -50,40 +53,45 @@ impl<I: Io> FolderStore<I> {
         }
     }
 
-    /// Durably creates the directories above an object.
-    async fn create_parents(&self, path: &Path) -> Result<()> {
-        let directory = path.parent().unwrap_or(&self.root);
+    /// Creates a directory, and syncs it and its ancestors up to the root.
+    #[doc(hidden)]
+    pub async fn create_directory(&self, directory: &Path) -> Result<()> {
         self.io.disk().create_dir_all(directory).await?;
-        let created = directory
-            .ancestors()
-            .take_while(|it| it.starts_with(&self.root));
-        for parent in created.filter_map(Path::parent).collect::<Vec<_>>() {
-            match self.io.disk().sync_dir(parent).await {
-                // The root may be a mount point in a directory that this user cannot read.
-                Err(_) if !parent.starts_with(&self.root) => {}
-                synced => synced?,
-            }
+        let ancestors = directory.ancestors();
+        for created in ancestors.take_while(|it| it.starts_with(&self.root)) {
+            self.io.disk().sync_dir(created).await?;
         }
         Ok(())
     }
 
-    async fn lock(&self) -> Result<<I::Disk as Disk>::Lock> {
-        let (path, deadline) = (
-            self.root.join(LOCK),
-            self.io.now().monotonic.after(LOCK_TIMEOUT),
-        );
+    /// Durably creates the directories above an object.
+    async fn create_parents(&self, path: &Path) -> Result<()> {
+        let directory = path.parent().unwrap_or(&self.root);
+        self.create_directory(directory).await?;
+        // The root may be a mount point in a directory that this user cannot read.
+        let _ = sync_parent(self.io.disk(), &self.root).await;
+        Ok(())
+    }
+
+    /// Locks the file `name`. While another writer holds it, tries again every `retry`.
+    #[doc(hidden)]
+    pub async fn lock(
+        &self,
+        name: &str,
+        retry: Duration,
+        deadline: Option<Instant>,
+    ) -> Result<<I::Disk as Disk>::Lock> {
+        let path = self.root.join(name);
         loop {
             match self.io.disk().lock(&path).await {
-                Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
-                Err(_) if self.io.now().monotonic < deadline => self.io.sleep(LOCK_RETRY).await,
-                Err(_) => {
-                    return Err(Error::other(format!(
-                        "another process holds {}",
-                        path.display()
-                    )));
-                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 locked => return locked,
             }
+            if deadline.is_some_and(|it| self.io.now().monotonic >= it) {
+                let why = format!("another process holds {}", path.display());
+                return Err(Error::other(why));
+            }
+            self.io.sleep(retry).await;
         }
     }
 
@@ -96,7 +104,8 @@ impl<I: Io> FolderStore<I> {
         if expected.is_none() {
             self.create_parents(path).await?;
         }
-        let _lock = self.lock().await?;
+        let deadline = self.io.now().monotonic.after(LOCK_TIMEOUT);
+        let _lock = self.lock(LOCK, LOCK_RETRY, Some(deadline)).await?;
         let current = found(self.io.disk().read(path).await)?;
         if current.map(|it| version_of(&it)) != expected {
             return Ok(None);
@@ -110,7 +119,18 @@ impl<I: Io> FolderStore<I> {
     }
 }
 
-fn found<T>(result: Result<T>) -> Result<Option<T>> {
+/// Makes a name durable, if the path includes its directory.
+#[doc(hidden)]
+pub async fn sync_parent(disk: &impl Disk, path: &Path) -> Result<()> {
+    match path.parent().filter(|it| !it.as_os_str().is_empty()) {
+        Some(parent) => disk.sync_dir(parent).await,
+        None => Ok(()),
+    }
+}
+
+/// Turns `NotFound` into `None`.
+#[doc(hidden)]
+pub fn found<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
@@ -157,21 +177,12 @@ impl<I: Io> ObjectStore for FolderStore<I> {
 
     fn create<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Box<dyn ObjectWriter>>> {
         Box::pin(async move {
-            let (disk, path) = (self.io.disk().clone(), self.root.join(name));
-            let file = match found(disk.open(&path, OpenMode::CreateNew).await)? {
-                Some(file) => file,
-                None => {
-                    self.create_parents(&path).await?;
-                    disk.open(&path, OpenMode::CreateNew).await?
-                }
-            };
-            Ok(Box::new(Writer {
-                disk,
-                path,
-                file,
-                len: 0,
-                synced: 0,
-            }) as _)
+            let (disk, path) = (self.io.disk(), self.root.join(name));
+            if let Some(writer) = found(FolderWriter::create(disk, &path).await)? {
+                return Ok(Box::new(writer) as _);
+            }
+            self.create_parents(&path).await?;
+            Ok(Box::new(FolderWriter::create(disk, &path).await?) as _)
         })
     }
 
@@ -210,20 +221,47 @@ impl<I: Io> ObjectStore for FolderStore<I> {
     }
 }
 
-struct Writer<D: Disk> {
+/// A new file that is written from start to end.
+#[doc(hidden)]
+pub struct FolderWriter<D: Disk> {
     disk: D,
-    path: PathBuf,
-    file: D::File,
-    len: u64,
+    pub path: PathBuf,
+    pub file: D::File,
+    pub len: u64,
     synced: u64,
 }
 
-impl<D: Disk> ObjectWriter for Writer<D> {
+impl<D: Disk> FolderWriter<D> {
+    /// Fails if the file exists, or its directory does not.
+    pub async fn create(disk: &D, path: &Path) -> Result<Self> {
+        Ok(Self {
+            file: disk.open(path, OpenMode::CreateNew).await?,
+            disk: disk.clone(),
+            path: path.to_owned(),
+            len: 0,
+            synced: 0,
+        })
+    }
+
+    /// Appends without a sync.
+    pub async fn append(&mut self, pieces: Vec<Bytes>) -> Result<()> {
+        let len = pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
+        self.file.write_at(self.len, pieces).await?;
+        self.len += len;
+        Ok(())
+    }
+
+    /// Makes the contents and the name durable.
+    pub async fn sync(&self) -> Result<()> {
+        self.file.sync_data().await?;
+        sync_parent(&self.disk, &self.path).await
+    }
+}
+
+impl<D: Disk> ObjectWriter for FolderWriter<D> {
     fn write(&mut self, bytes: Bytes) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let at = self.len;
-            self.len += bytes.len() as u64;
-            self.file.write_at(at, vec![bytes]).await?;
+            self.append(vec![bytes]).await?;
             if self.len - self.synced >= UNSYNCED_BYTES_MAX {
                 self.synced = self.len;
                 self.file.sync_data().await?;
@@ -233,11 +271,6 @@ impl<D: Disk> ObjectWriter for Writer<D> {
     }
 
     fn finish(self: Box<Self>) -> BoxFuture<'static, Result<()>> {
-        Box::pin(async move {
-            self.file.sync_data().await?;
-            self.disk
-                .sync_dir(self.path.parent().unwrap_or(&self.path))
-                .await
-        })
+        Box::pin(async move { self.sync().await })
     }
 }

@@ -15,6 +15,8 @@ pub use ottla_cloud as cloud;
 #[doc(inline)]
 pub use ottla_objects::{ObjectStore, ObjectWriter, Version};
 
+#[doc(hidden)]
+pub use self::folder::{FolderWriter, found, sync_parent};
 pub use self::{folder::FolderStore, location::Location, memory::MemoryStore};
 
 fn version_of(contents: &[u8]) -> Version {
