@@ -7,9 +7,9 @@
 )]
 
 mod broker;
-mod format_1;
 mod invalid_records;
 mod json;
+mod released_data;
 #[path = "../../../../server/tests/cli/released_flags.rs"]
 mod released_flags;
 

@@ -1,4 +1,4 @@
-//! Directories that the loader of format version 1 wrote: see `fixtures/format-1/README.md`.
+//! Directories that released loaders wrote: see `fixtures/format-*/README.md`.
 
 use std::{fs, path::Path};
 
@@ -15,18 +15,19 @@ use crate::{
     run, snapshot,
 };
 
-const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-1");
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
 
 /// The topic's records up to a run.
 fn records(last_run: u32) -> Vec<Record> {
-    let text = fs::read_to_string(Path::new(FIXTURES).join("records.jsonl")).unwrap();
+    let text = fs::read_to_string(Path::new(FIXTURES).join("format-1/records.jsonl")).unwrap();
     let records = text.lines().map(|line| serde_json::from_str(line).unwrap());
     records.filter(|it: &Record| it.run <= last_run).collect()
 }
 
-fn copy_fixture(format: &str) -> TempDir {
+fn copy_fixture(version: u32, format: &str) -> TempDir {
+    let fixture = format!("{FIXTURES}/format-{version}/{format}");
     let copy = tempfile::tempdir().unwrap();
-    for (name, contents) in snapshot(&Path::new(FIXTURES).join(format)) {
+    for (name, contents) in snapshot(Path::new(&fixture)) {
         let path = copy.path().join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, contents).unwrap();
@@ -116,14 +117,14 @@ fn state_in_glob(directory: &Path, extension: &str) -> Vec<String> {
     names.filter(is_state).collect()
 }
 
-fn read_migrate_and_continue(format: &str, extension: &str) {
-    let copy = copy_fixture(format);
+fn read_migrate_and_continue(version: u32, format: &str, extension: &str) {
+    let copy = copy_fixture(version, format);
     let (to, fixture) = (copy.path(), snapshot(copy.path()));
     let load = format!("--format {format} --keys text --values json --on-invalid dead-letter");
     let load: Vec<&str> = load.split(' ').collect();
     let dry_run = [&load[..], &["--dry-run"]].concat();
     assert_contents(to, extension, &records(2));
-    assert!(!state_in_glob(to, extension).is_empty());
+    assert_eq!(state_in_glob(to, extension).is_empty(), version == 2);
 
     let broker = broker::serve(&records(3));
     let verified = "orders-0: 1 in _dead, the first at offset 2\n\
@@ -147,6 +148,8 @@ fn read_migrate_and_continue(format: &str, extension: &str) {
         let is_kept = migrated.values().any(|file| file == contents);
         assert!(is_kept, "the contents of {name} are lost");
     }
+    let is_unchanged = fixture.iter().all(|it| migrated.get(it.0) == Some(it.1));
+    assert_eq!(is_unchanged, version == 2);
     assert_eq!(run(&broker, to, &["verify"], 0), verified);
     assert_eq!(run(&broker, to, &dry_run, 0), plan);
     assert_eq!(snapshot(to), migrated, "verify and --dry-run write nothing");
@@ -161,17 +164,23 @@ fn read_migrate_and_continue(format: &str, extension: &str) {
 
 #[test]
 fn a_parquet_directory_is_read_migrated_and_continued() {
-    read_migrate_and_continue("parquet", ".parquet");
+    read_migrate_and_continue(1, "parquet", ".parquet");
 }
 
 #[test]
 fn a_json_lines_directory_is_read_migrated_and_continued() {
-    read_migrate_and_continue("json-lines", ".jsonl");
+    read_migrate_and_continue(1, "json-lines", ".jsonl");
+}
+
+#[test]
+fn directories_of_version_2_are_read_and_continued_without_a_migration() {
+    read_migrate_and_continue(2, "parquet", ".parquet");
+    read_migrate_and_continue(2, "json-lines", ".jsonl");
 }
 
 #[test]
 fn verify_counts_a_dead_letter_once_that_an_interrupted_migration_left_under_both_names() {
-    let copy = copy_fixture("json-lines");
+    let copy = copy_fixture(1, "json-lines");
     let old = copy
         .path()
         .join("orders/_dead/00000-00000000000000000002.jsonl");
