@@ -11,7 +11,7 @@ use object_store::{
 };
 use url::Url;
 
-use crate::error::reason;
+use crate::{error::reason, variables};
 
 /// The multipart upload part size. Stores allow 10,000 parts per object, and S3 requires at least 5
 /// MiB for all but the last.
@@ -51,7 +51,7 @@ pub(super) fn connect_with(
 ) -> Result<(Arc<dyn ObjectStore>, Path), String> {
     let parsed = Url::parse(url).map_err(|error| error.to_string())?;
     let (scheme, root) = ObjectStoreScheme::parse(&parsed).map_err(|error| error.to_string())?;
-    let store = open(&scheme, url, retry).map_err(|error| reason(&error))?;
+    let store = open(&scheme, url, retry)?;
     Ok((
         store.ok_or_else(|| format!("the supported schemes are {schemes}"))?,
         root,
@@ -62,7 +62,8 @@ fn open(
     scheme: &ObjectStoreScheme,
     url: &str,
     retry: RetryConfig,
-) -> Result<Option<Arc<dyn ObjectStore>>, Error> {
+) -> Result<Option<Arc<dyn ObjectStore>>, String> {
+    let invalid = |error: Error| reason(&error);
     let timeout = ClientConfigKey::Timeout;
     // The environment overrides the default.
     let limit = |name: &str| std::env::var(name).unwrap_or_else(|_| REQUEST_TIMEOUT.to_owned());
@@ -71,20 +72,23 @@ fn open(
             let builder = AmazonS3Builder::from_env().with_url(url).with_retry(retry);
             let timeout = AmazonS3ConfigKey::Client(timeout);
             let builder = builder.with_config(timeout, limit("AWS_TIMEOUT"));
+            variables::check(variables::S3, |key| builder.get_config_value(key))?;
             // A custom endpoint's URL chooses between HTTP and HTTPS.
-            Arc::new(builder.with_allow_http(true).build()?)
+            Arc::new(builder.with_allow_http(true).build().map_err(invalid)?)
         }
         ObjectStoreScheme::GoogleCloudStorage => {
             let builder = GoogleCloudStorageBuilder::from_env().with_url(url);
             let timeout = GoogleConfigKey::Client(timeout);
             let builder = builder.with_config(timeout, limit("GOOGLE_TIMEOUT"));
-            Arc::new(builder.with_retry(retry).build()?)
+            variables::check(variables::GOOGLE, |key| builder.get_config_value(key))?;
+            Arc::new(builder.with_retry(retry).build().map_err(invalid)?)
         }
         ObjectStoreScheme::MicrosoftAzure => {
             let builder = MicrosoftAzureBuilder::from_env().with_url(url);
             let timeout = AzureConfigKey::Client(timeout);
             let builder = builder.with_config(timeout, limit("AZURE_TIMEOUT"));
-            Arc::new(builder.with_retry(retry).build()?)
+            variables::check(variables::AZURE, |key| builder.get_config_value(key))?;
+            Arc::new(builder.with_retry(retry).build().map_err(invalid)?)
         }
         _ => return Ok(None),
     }))

@@ -3,6 +3,7 @@
 
 mod client;
 mod error;
+mod variables;
 mod writer;
 
 use std::{
