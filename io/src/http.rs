@@ -1,6 +1,6 @@
 //! Single HTTP requests: to an identity provider for its keys or a token, and to a node.
 
-use std::{path::Path, time::Duration};
+use std::{path::Path, pin::Pin, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -92,7 +92,7 @@ impl Endpoint {
                 read.map_err(|error| format!("{path}: {error}"))
             }
             Location::Http(uri, tls) => {
-                let request = Box::pin(follow(io, uri, tls.as_ref(), form));
+                let request = follow(io, uri, tls.as_ref(), form);
                 let response = io.timeout(IDENTITY_PROVIDER_TIMEOUT, request).await;
                 let response = response.unwrap_or_else(|| Err("the request timed out".into()));
                 response.map_err(|error| format!("{}: {error}", uri.host().unwrap_or_default()))
@@ -108,20 +108,24 @@ enum Response {
     Redirect(Uri),
 }
 
-async fn follow<I: Io>(
-    io: &I,
+/// The future's type is erased. Hyper's types are nested so deeply that a program that spawns a
+/// client's future would otherwise come close to the compiler's recursion limit.
+fn follow<'a, I: Io>(
+    io: &'a I,
     uri: &Uri,
-    tls: Option<&Tls>,
-    form: Option<&Form>,
-) -> Result<Bytes, Error> {
+    tls: Option<&'a Tls>,
+    form: Option<&'a Form>,
+) -> Pin<Box<dyn Future<Output = Result<Bytes, Error>> + Send + 'a>> {
     let mut uri = uri.clone();
-    for _ in 0..=IDENTITY_PROVIDER_REDIRECTS_MAX {
-        match send(io, &uri, tls, form).await? {
-            Response::Body(body) => return Ok(body),
-            Response::Redirect(next) => uri = next,
+    Box::pin(async move {
+        for _ in 0..=IDENTITY_PROVIDER_REDIRECTS_MAX {
+            match send(io, &uri, tls, form).await? {
+                Response::Body(body) => return Ok(body),
+                Response::Redirect(next) => uri = next,
+            }
         }
-    }
-    Err(format!("more than {IDENTITY_PROVIDER_REDIRECTS_MAX} redirects").into())
+        Err(format!("more than {IDENTITY_PROVIDER_REDIRECTS_MAX} redirects").into())
+    })
 }
 
 /// Resolves a `Location` header (RFC 3986). As in Java, the scheme must stay the same.
