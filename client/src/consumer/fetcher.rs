@@ -328,6 +328,9 @@ fn on_partition_data<I: Io>(
         p.preferred_replica = None;
         return code != ErrorCode::OffsetOutOfRange;
     }
+    if code == ErrorCode::KafkaStorageError {
+        p.unreadable_at = Some(offset);
+    }
     match code {
         ErrorCode::None => {}
         ErrorCode::OffsetOutOfRange if p.buffered > 0 => return false,

@@ -318,6 +318,18 @@ impl<I: Io> Consumer<I> {
         lock(&self.inner.state).partitions.keys().cloned().collect()
     }
 
+    /// The partitions whose fetch at a new offset has got `KAFKA_STORAGE_ERROR` since the last
+    /// call. The consumer retries those without an error.
+    #[doc(hidden)]
+    pub fn take_storage_errors(&mut self) -> Vec<TopicPartition> {
+        let mut state = lock(&self.inner.state);
+        let failing = state.partitions.iter_mut().filter_map(|(partition, it)| {
+            let reported = std::mem::replace(&mut it.reported_unreadable_at, it.unreadable_at);
+            (reported != it.unreadable_at).then(|| partition.clone())
+        });
+        failing.collect()
+    }
+
     /// The consumer's group identity as of the last poll; `None` outside a group. It is consistent
     /// with [`Self::assignment`], because a poll updates both together.
     #[must_use]

@@ -47,6 +47,9 @@ pub(super) struct PartitionState {
     /// The number of buffered responses.
     pub(super) buffered: usize,
     pub(super) high_watermark: i64,
+    /// The last fetch offset that got `KAFKA_STORAGE_ERROR`, and the last one that was reported.
+    pub(super) unreadable_at: Option<i64>,
+    pub(super) reported_unreadable_at: Option<i64>,
     /// The preferred read replica and its expiry time (KIP-392).
     pub(super) preferred_replica: Option<(i32, Instant)>,
     /// The deadline until which fetches wait for metadata with a current leader epoch.
@@ -86,6 +89,8 @@ impl PartitionState {
             last_served: 0,
             buffered: 0,
             high_watermark: -1,
+            unreadable_at: None,
+            reported_unreadable_at: None,
             preferred_replica: None,
             newer_leader_deadline: None,
         }

@@ -18,7 +18,7 @@ use ottla_io::{Clock as _, real::RealIo};
 
 use super::{
     connection::Cluster,
-    consume_range::{Offsets, RangeArgs, failure, poll_before},
+    consume_range::{Offsets, RangeArgs, failure, poll, poll_before},
     record_format::{Format, Sink},
     record_json,
     tool::{self, Failure},
@@ -184,7 +184,7 @@ async fn read(
         }
         let records = match &mut ends {
             Some(ends) => poll_before(consumer, ends).await?,
-            None => Some(consumer.poll(POLL_TIMEOUT).await.map_err(failure)?),
+            None => Some(poll(consumer, POLL_TIMEOUT).await?),
         };
         let Some(records) = records else { break };
         poll_start.clear();

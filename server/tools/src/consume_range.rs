@@ -14,7 +14,7 @@ use ottla_client::{
 use ottla_io::real::RealIo;
 
 use super::{
-    tool::Failure,
+    tool::{self, Failure},
     units::{self, Time},
 };
 
@@ -120,7 +120,6 @@ impl RangeArgs {
         if !stops && matches!(self.start(), Start::Earliest | Start::Latest) {
             return Ok(None);
         }
-        let earliest = offsets(consumer, OffsetSpec::Earliest).await?;
         let latest = offsets(consumer, OffsetSpec::Latest).await?;
         let ends = match self.until {
             Some(time) => offsets_at(consumer, time.millis(now), &latest).await?,
@@ -128,9 +127,11 @@ impl RangeArgs {
         };
         let mut starts = latest;
         match self.start() {
-            Start::Earliest => starts = earliest,
+            Start::Earliest => starts = offsets(consumer, OffsetSpec::Earliest).await?,
             Start::Latest => {}
             Start::At(offset) => {
+                let wanted = |p: &TopicPartition| if offset > starts[p] { 0 } else { offset };
+                let earliest = clamped(consumer, wanted).await?;
                 for (partition, start) in &mut starts {
                     let (first, end) = (earliest[partition], std::mem::replace(start, offset));
                     if !(first..=end).contains(&offset) {
@@ -141,12 +142,10 @@ impl RangeArgs {
                 }
             }
             Start::BeforeEnd(count) => {
-                for (partition, start) in &mut starts {
-                    *start = (*start - count).max(earliest[partition]);
-                }
+                starts = clamped(consumer, |p| starts[p] - count).await?;
             }
             Start::Since(time) => starts = offsets_at(consumer, time.millis(now), &starts).await?,
-            Start::Last(count) => starts = find_last(consumer, count, &earliest, &ends).await?,
+            Start::Last(count) => starts = find_last(consumer, count, &ends).await?,
         }
         restart(consumer, &starts)?;
         Ok(stops.then_some(ends))
@@ -161,6 +160,27 @@ async fn offsets(consumer: &Consumer<RealIo>, spec: OffsetSpec) -> Result<Offset
         Err(error) => Err(Failure::new(format!("{partition}: {error}"))),
     });
     found.collect()
+}
+
+/// The `wanted` offset of each partition, or its log start offset if that is later.
+///
+/// A leader may need its object store to know the log start offset, so this asks for it only if an
+/// offset is not in the local log.
+async fn clamped(
+    consumer: &Consumer<RealIo>,
+    wanted: impl Fn(&TopicPartition) -> i64,
+) -> Result<Offsets, Failure> {
+    /// The local log start offset (KIP-405). Older brokers reject it, or take it for a time.
+    const EARLIEST_LOCAL: OffsetSpec = OffsetSpec::AtTimestamp(-4);
+    let is_local = |(p, first): (&_, &i64)| (0..=wanted(p).max(0)).contains(first);
+    let mut starts = match offsets(consumer, EARLIEST_LOCAL).await {
+        Ok(local) if local.iter().all(is_local) => local,
+        _ => offsets(consumer, OffsetSpec::Earliest).await?,
+    };
+    for (partition, start) in &mut starts {
+        *start = wanted(partition).max(*start);
+    }
+    Ok(starts)
 }
 
 /// The offset of the first record at or after `time`, or else the one in `latest`.
@@ -184,6 +204,19 @@ fn restart(consumer: &mut Consumer<RealIo>, starts: &Offsets) -> Result<(), Fail
     Ok(())
 }
 
+/// Polls, and warns of each partition that its leader has begun to fail to read.
+pub(super) async fn poll(
+    consumer: &mut Consumer<RealIo>,
+    timeout: Duration,
+) -> Result<Vec<ConsumerRecord>, Failure> {
+    for partition in consumer.take_storage_errors() {
+        tool::warn(&format!(
+            "{partition}: the leader cannot read its disk or object store (KAFKA_STORAGE_ERROR); retrying"
+        ));
+    }
+    consumer.poll(timeout).await.map_err(failure)
+}
+
 /// Polls for records before `ends`. Pauses each partition that has reached its end, and removes it
 /// from `ends`. `None` when no partition is left.
 pub(super) async fn poll_before(
@@ -198,7 +231,7 @@ pub(super) async fn poll_before(
     if ends.is_empty() {
         return Ok(None);
     }
-    let mut records = consumer.poll(BOUNDED_POLL_TIMEOUT).await.map_err(failure)?;
+    let mut records = poll(consumer, BOUNDED_POLL_TIMEOUT).await?;
     records.retain(|it| {
         ends.get(&it.topic_partition())
             .is_some_and(|end| it.offset < *end)
@@ -213,13 +246,11 @@ pub(super) async fn poll_before(
 async fn find_last(
     consumer: &mut Consumer<RealIo>,
     count: i64,
-    earliest: &Offsets,
     ends: &Offsets,
 ) -> Result<Offsets, Failure> {
     let mut windows: Offsets = ends.keys().map(|p| (p.clone(), count)).collect();
     loop {
-        let start = |p: &TopicPartition| (ends[p] - windows[p]).max(earliest[p]);
-        let starts: Offsets = ends.keys().map(|p| (p.clone(), start(p))).collect();
+        let starts = clamped(consumer, |p| ends[p] - windows[p]).await?;
         restart(consumer, &starts)?;
         // The record count and the largest timestamp so far, by partition.
         let mut seen: BTreeMap<i32, (i64, i64)> = BTreeMap::new();
@@ -238,7 +269,7 @@ async fn find_last(
         let mut is_complete = true;
         for (partition, window) in &mut windows {
             let records = seen.get(&partition.partition).map_or(0, |seen| seen.0);
-            if records < count && starts[partition] > earliest[partition] {
+            if records < count && starts[partition] == ends[partition] - *window {
                 (*window, is_complete) = (window.saturating_mul(4), false);
             }
         }

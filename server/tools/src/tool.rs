@@ -69,7 +69,7 @@ impl From<ConnectError> for Failure {
                 failure.hint("is the broker running? start one with `ottla server`")
             }
             ConnectError::NotKafka { .. } => {
-                failure.hint("is --bootstrap-server the address of a plaintext Kafka listener? TLS needs --command-config")
+                failure.hint("is --bootstrap-server the address of a plaintext Kafka listener? TLS needs --command-config. Behind a proxy or in `ottla dev`, the broker may be down")
             }
             _ => failure.hint("specify a broker with --bootstrap-server HOST:PORT"),
         }

@@ -184,6 +184,20 @@ def wrong_secret_and_missing_bucket_are_reported_and_keep_local_data() -> None:
         node.stop()
 
 
+def consume_reads_local_records_without_the_store() -> None:
+    address, node = f"127.0.0.1:{PORTS[9]}", NODES[4]
+    node.start(*S3.environment(), OTTLA, "server")
+    eventually(lambda: expect("True", str(local_bytes(4, 0) < 4_000_000)), 120)
+    consume = [OTTLA, "consume", "events", "-b", address, "-f", "%o,"]
+    assert run([*consume, "--last", "70"]) == "".join(f"{offset}," for offset in range(60))
+    node.stop()
+    node.start(*S3.environment("wrong"), OTTLA, "server")
+    wait_for_brokers(address, 1)
+    for start_at in (["-o", "58", "-e"], ["--offset=-2", "-e"], ["--last", "2"]):
+        assert run([*consume, *start_at]) == "58,59,"
+    node.stop()
+
+
 shutil.rmtree(FOLDER, ignore_errors=True)
 S3 = S3Server(FOLDER / "s3", 22200)
 try:
@@ -191,7 +205,7 @@ try:
         three_nodes_take_ten_times_their_local_retention, empty_node_copies_only_the_local_tail, replaced_node_leads_after_another_is_killed,
         librdkafka_reads_every_record_from_offset_0, java_reads_every_record_from_offset_0, kafkas_tool_gets_the_special_offsets,
         large_segment_is_uploaded_in_parts, stalled_store_delays_no_producer_and_loses_nothing, objects_of_deleted_topics_are_deleted,
-        wrong_secret_and_missing_bucket_are_reported_and_keep_local_data])
+        wrong_secret_and_missing_bucket_are_reported_and_keep_local_data, consume_reads_local_records_without_the_store])
 finally:
     for running in [*NODES.values(), S3]:
         running.kill()

@@ -170,6 +170,7 @@ async fn ranges(identity: &Identity, request: &Request) -> Result<(Ranges, usize
     online.retain(|it| request.partition.is_none_or(|only| only == it.partition));
     let first = match request.start {
         Start::Timestamp(Long(time)) => OffsetSpec::AtTimestamp(time),
+        Start::Live => OffsetSpec::Latest,
         _ => OffsetSpec::Earliest,
     };
     let at = |spec| usage::isolated_offsets(identity, &online, spec, request.isolation());
