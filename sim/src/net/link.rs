@@ -135,7 +135,13 @@ impl NetState {
         let micros = match link.from == link.to {
             true => random.within(5..=40),
             // A lost packet is retransmitted.
-            false if random.chance(1, 400) => random.within(20_000..=250_000),
+            false if random.chance(1, 400) => {
+                let micros = random.within(20_000..=250_000);
+                for node in [link.from, link.to] {
+                    *self.packet_loss_micros.entry(node).or_default() += micros;
+                }
+                micros
+            }
             false => random.within(60..=600),
         };
         (micros + delay.draw(random)) * 1_000

@@ -172,6 +172,13 @@ pub struct SimNet {
 }
 
 impl SimNet {
+    /// The total delay of this node's traffic by lost packets, which occur without any fault.
+    pub(crate) fn packet_loss_delay(&self) -> std::time::Duration {
+        let state = self.network.lock();
+        let micros = state.packet_loss_micros.get(&self.process.node());
+        std::time::Duration::from_micros(micros.copied().unwrap_or(0))
+    }
+
     fn record(&self, what: EventKind) {
         self.network.recorder.record(self.process.node(), what);
     }

@@ -40,6 +40,8 @@ pub(super) struct NetState {
     pub(super) busy_until: BTreeMap<Link, u64>,
     /// The total number of bytes sent on each link.
     pub(super) bytes_sent: BTreeMap<Link, u64>,
+    /// The microseconds by which lost packets have delayed the traffic from and to each node.
+    pub(super) packet_loss_micros: BTreeMap<NodeId, u64>,
     next_connection: u64,
 }
 
@@ -123,6 +125,7 @@ impl NetState {
             links: BTreeMap::new(),
             busy_until: BTreeMap::new(),
             bytes_sent: BTreeMap::new(),
+            packet_loss_micros: BTreeMap::new(),
             next_connection: 1,
         }
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla_io::Clock as _;
+use ottla_io::{Clock as _, Io as _};
 
 use super::{
     Abandon, Tenant, WRONG_THROTTLING,
@@ -18,7 +18,7 @@ const BURST: Duration = Duration::from_secs(1);
 const OVERHEAD_BYTES: u32 = 200;
 /// Rounding of throttle times.
 const ROUNDING: Duration = Duration::from_millis(20);
-/// The time for a response in a run without faults.
+/// The time for a response in a run without faults, if no packet is lost.
 const LATENCY_MAX: Duration = Duration::from_millis(200);
 
 fn time_for(bytes: u32) -> Duration {
@@ -38,21 +38,26 @@ impl Tenant {
         let start = self.io.now().monotonic;
         let elapsed = || self.io.now().monotonic.since(start);
         let mut unmuted_by = Duration::ZERO;
+        let packet_loss_delay = || self.io.net().packet_loss_delay();
+        let mut loss_before = packet_loss_delay();
         for sent in (0..3 * BYTES_PER_SECOND).step_by(size as usize) {
             let throttle_ms = session.call(&request, 9).await?.throttle_time_ms;
             let throttle = Duration::from_millis(throttle_ms.unsigned_abs().into());
             let responded = elapsed();
+            let loss = packet_loss_delay();
+            let due = unmuted_by + LATENCY_MAX + loss.saturating_sub(loss_before);
             let other = bystander.call(&request, 9).await?.throttle_time_ms;
+            let other_due = responded + LATENCY_MAX + packet_loss_delay().saturating_sub(loss);
             let problem = if time_for(sent) > BURST + responded + ROUNDING {
                 format!("the broker accepted {sent} bytes in {responded:?}")
             } else if throttle > time_for(size + OVERHEAD_BYTES) + ROUNDING {
                 format!("{size} bytes were throttled for {throttle:?}")
-            } else if self.plan.is_fault_free && responded > unmuted_by + LATENCY_MAX {
+            } else if self.plan.is_fault_free && responded > due {
                 format!("a connection was muted until {responded:?}, not {unmuted_by:?}")
-            } else if other != 0 || self.plan.is_fault_free && elapsed() > responded + LATENCY_MAX {
+            } else if other != 0 || self.plan.is_fault_free && elapsed() > other_due {
                 "another user was delayed".to_owned()
             } else {
-                unmuted_by = responded + throttle;
+                (unmuted_by, loss_before) = (responded + throttle, loss);
                 continue;
             };
             let detail = format!("with a quota of {BYTES_PER_SECOND} bytes a second, {problem}");
