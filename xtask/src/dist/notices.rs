@@ -15,8 +15,15 @@ use crate::process::{Failure, run};
 
 /// The versions are pinned, so that the output is reproducible.
 const TOOLS: [(&str, &str, &[&str]); 2] = [
-    ("cargo-about", "0.9.1", &["--features", "cli"]),
+    ("cargo-about", "0.9.1", ABOUT_OPTIONS),
     ("cargo-cyclonedx", "0.5.9", &[]),
+];
+
+/// Without optimization, matching the licence texts takes more than ten minutes.
+const ABOUT_OPTIONS: &[&str] = &[
+    "--features=cli",
+    "--config=profile.dev.opt-level=1",
+    "--config=profile.dev.debug-assertions=false",
 ];
 
 /// The file name that `cargo-cyclonedx` writes, without its extension.
@@ -89,7 +96,7 @@ fn tools() -> Result<PathBuf, Failure> {
     let dir = crate::process::root().join("target/tools");
     for (tool, version, args) in TOOLS {
         run(crate::process::cargo()
-            // Each runs once, so optimizing it costs more than it saves.
+            // Each runs once, so a release build costs more than it saves.
             .args(["install", "--quiet", "--locked", "--debug", "--root"])
             .arg(&dir)
             .args([tool, "--version", version])
