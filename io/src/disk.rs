@@ -192,3 +192,23 @@ pub async fn read_credential_file(disk: &impl Disk, path: &Path) -> Result<Bytes
         _ => Err(std::io::ErrorKind::FileTooLarge.into()),
     }
 }
+
+/// Syncs the ancestors of a new directory. Otherwise a power loss could remove the directory with
+/// all data that was synced in it.
+#[doc(hidden)]
+pub async fn sync_ancestors(disk: &impl Disk, path: &Path) -> Result<()> {
+    use std::io::ErrorKind::{InvalidInput, PermissionDenied};
+    for ancestor in path.ancestors().skip(1) {
+        let ancestor = match ancestor.as_os_str().is_empty() {
+            true => Path::new("."),
+            false => ancestor,
+        };
+        match disk.sync_dir(ancestor).await {
+            // This process did not create a directory that it may not read, nor one on a file
+            // system without syncs, such as autofs or squashfs above a mount point.
+            Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput) => break,
+            result => result?,
+        }
+    }
+    Ok(())
+}

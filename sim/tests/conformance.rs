@@ -5,7 +5,11 @@
 use std::{future::Future, path::Path};
 
 use madsim::runtime::Runtime;
-use ottla_io::{Disk, Io, conformance::TestEnv};
+use ottla_io::{
+    Disk, Io,
+    conformance::TestEnv,
+    objects::{FolderStore, ObjectStore},
+};
 use ottla_sim::{io::SimIo, world::World};
 
 fn run<C, F>(case: C)
@@ -32,3 +36,26 @@ where
 }
 
 ottla_io::conformance_suite!(run);
+
+#[test]
+fn first_object_of_a_folder_store_survives_a_power_loss() {
+    for root in ["store", "a/b/store", "/a/b/store"] {
+        for seed in 0..40 {
+            Runtime::with_seed_and_config(seed, madsim::Config::default()).block_on(async {
+                let world = World::new(seed, false);
+                let node = world.add_node("broker", 1 << 30);
+                let (io, directory) = (node.start(), Path::new(root).join("topic"));
+                if seed % 2 == 0 {
+                    io.disk().create_dir_all(&directory).await.unwrap();
+                }
+                let store = FolderStore::new(io, root.into());
+                let mut writer = store.create("topic/object").await.unwrap();
+                writer.write("records".into()).await.unwrap();
+                writer.finish().await.unwrap();
+                node.lose_power();
+                let read = node.start().disk().read(&directory.join("object")).await;
+                assert_eq!(read.ok(), Some("records".into()), "{root}, seed {seed}");
+            });
+        }
+    }
+}

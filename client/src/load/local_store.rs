@@ -58,8 +58,7 @@ impl<I: Io> LocalStore<I> {
         if lock(&self.created_dirs).contains(parent) {
             return Ok(());
         }
-        self.folder().create_directory(parent).await?;
-        sync_parent(self.io.disk(), &self.root).await?;
+        self.folder().create_parents(path).await?;
         lock(&self.created_dirs).insert(parent.to_owned());
         Ok(())
     }

@@ -17,7 +17,7 @@ use ottla_core::time::Instant;
 use tokio::sync::Mutex;
 
 use super::{ObjectStore, ObjectWriter, Version, version_of};
-use crate::{Disk, File, Io, OpenMode};
+use crate::{Disk, File, Io, OpenMode, disk::sync_ancestors};
 
 /// The file whose lock a process holds during a conditional write.
 const LOCK: &str = ".lock";
@@ -53,24 +53,16 @@ impl<I: Io> FolderStore<I> {
         }
     }
 
-    /// Creates a directory, and syncs it and its ancestors up to the root.
+    /// Durably creates the directories above an object.
     #[doc(hidden)]
-    pub async fn create_directory(&self, directory: &Path) -> Result<()> {
+    pub async fn create_parents(&self, path: &Path) -> Result<()> {
+        let directory = path.parent().unwrap_or(&self.root);
         self.io.disk().create_dir_all(directory).await?;
         let ancestors = directory.ancestors();
         for created in ancestors.take_while(|it| it.starts_with(&self.root)) {
             self.io.disk().sync_dir(created).await?;
         }
-        Ok(())
-    }
-
-    /// Durably creates the directories above an object.
-    async fn create_parents(&self, path: &Path) -> Result<()> {
-        let directory = path.parent().unwrap_or(&self.root);
-        self.create_directory(directory).await?;
-        // The root may be a mount point in a directory that this user cannot read.
-        let _ = sync_parent(self.io.disk(), &self.root).await;
-        Ok(())
+        sync_ancestors(self.io.disk(), &self.root).await
     }
 
     /// Locks the file `name`. While another writer holds it, tries again every `retry`.
@@ -178,9 +170,7 @@ impl<I: Io> ObjectStore for FolderStore<I> {
     fn create<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Box<dyn ObjectWriter>>> {
         Box::pin(async move {
             let (disk, path) = (self.io.disk(), self.root.join(name));
-            if let Some(writer) = found(FolderWriter::create(disk, &path).await)? {
-                return Ok(Box::new(writer) as _);
-            }
+            // A directory that exists may be the unsynced work of a killed process.
             self.create_parents(&path).await?;
             Ok(Box::new(FolderWriter::create(disk, &path).await?) as _)
         })

@@ -374,7 +374,7 @@ async fn write_identity<I: Io>(
     settings: &StorageSettings,
     cluster_id: Option<&str>,
 ) -> std::io::Result<MetaProperties> {
-    sync_ancestors(io.disk(), path).await?;
+    ottla_io::disk::sync_ancestors(io.disk(), path).await?;
     let cluster_id = cluster_id.map_or_else(|| random_uuid(io).to_string(), ToOwned::to_owned);
     let directory_id = settings.directory_id.unwrap_or_else(|| random_uuid(io));
     let identity = MetaProperties {
@@ -410,21 +410,4 @@ pub(super) fn random_uuid<I: Io>(io: &I) -> Uuid {
     let mut bytes = [0; 16];
     io.fill_random(&mut bytes);
     Uuid::from_random(bytes)
-}
-
-/// Syncs the ancestors of a new log directory. Otherwise a power loss could remove the directory
-/// with all data that was synced in it.
-async fn sync_ancestors<D: Disk>(disk: &D, path: &Path) -> std::io::Result<()> {
-    for ancestor in path.ancestors().skip(1) {
-        let ancestor = match ancestor.as_os_str().is_empty() {
-            true => Path::new("."),
-            false => ancestor,
-        };
-        match disk.sync_dir(ancestor).await {
-            // The broker did not create a directory that it may not read.
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => break,
-            result => result?,
-        }
-    }
-    Ok(())
 }
