@@ -88,6 +88,8 @@ fn assert_opens_whole(name: &str, change: fn(&Path)) {
         let broker = start(&dir, metrics);
         assert_contents(&dir, &broker.address());
         assert_metrics(metrics);
+        let log = broker.errors();
+        assert!(!log.contains("a journal was in use"), "{log}");
         assert!(broker.terminate().success());
     }
 }
@@ -109,4 +111,9 @@ fn journal_of_a_killed_broker_restores_an_append_that_a_power_loss_tore() {
         let bytes = fs::read(&segment).unwrap();
         fs::write(&segment, &bytes[..bytes.len() - 50]).unwrap();
     });
+}
+
+#[test]
+fn kill_right_after_the_upgrade_loses_nothing_and_reports_no_loss() {
+    assert_opens_whole("killed", |dir| start(dir, free_port()).kill());
 }

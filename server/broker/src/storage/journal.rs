@@ -70,6 +70,8 @@ struct State {
     has_create_failed: bool,
     /// Whether startup found only one of the file and its guard, and no token to explain that.
     is_unexplained: bool,
+    /// Whether startup found the file and no part of the guard, as commit cb0bf6a7 leaves it.
+    was_unguarded: bool,
 }
 
 impl DirectoryJournal {
@@ -85,6 +87,7 @@ impl DirectoryJournal {
                 is_guard_whole: false,
                 has_create_failed: false,
                 is_unexplained: false,
+                was_unguarded: false,
             }),
             frame_due: Notify::new(),
             frame_written: Notify::new(),
@@ -105,16 +108,22 @@ impl DirectoryJournal {
         state.is_guard_whole = state.is_guarded && has(GUARD_DIR);
         state.is_guarded |= has(GUARD_DIR);
         state.is_unexplained = has(GUARD_DIR) != has(JOURNAL_FILE);
+        state.was_unguarded = has(JOURNAL_FILE) && !state.is_guarded;
         Ok(has(GUARD_DIR))
     }
 
-    /// Called when the partitions are recovered.
-    pub(super) fn warn_if_bypassed(&self) {
+    /// Warns if the journal was bypassed. Called when the partitions are recovered.
+    pub(super) async fn on_recovered(&self, disk: &impl Disk) {
         if self.state().is_unexplained {
             tracing::warn!(
                 dir = %self.dir.display(),
                 "a journal was in use, but no partition refers to it; if files were removed or Kafka has run here since a power loss, acknowledged records may be lost"
             );
+        } else if self.state().was_unguarded {
+            // The replay has removed the tokens that explained the file. If this fails, the next
+            // start warns needlessly.
+            self.state().is_guarded = true;
+            _ = disk.create_dir_all(&self.dir.join(GUARD_DIR)).await;
         }
     }
 

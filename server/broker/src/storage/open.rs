@@ -107,7 +107,7 @@ impl<I: Io> Storage<I> {
         shared.recover(found, &checkpoints).await?;
         // Checkpoint the result, so that the next start need not repeat the recovery.
         for (index, directory) in shared.directories.iter().enumerate() {
-            directory.journal.warn_if_bypassed();
+            directory.journal.on_recovered(shared.io.disk()).await;
             if let Err(error) = shared.checkpoint(index, CheckpointFiles::All).await {
                 tracing::warn!(
                     path = %directory.path.display(), %error,
