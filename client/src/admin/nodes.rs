@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use ottla_core::{
+    log::remote::check,
     partition::{LossAlert, TopicPartition},
     replica::loss_alerts,
 };
@@ -133,6 +134,29 @@ impl<I: Io> Admin<I> {
         let response = self.call_broker(broker, request).await?;
         BrokerError::check(response.error_code, None)?;
         Ok(loss_alerts::decode(&response.unknown_tagged_fields))
+    }
+
+    /// Has a broker of the last metadata response read its object store. `None` if it has no
+    /// store, or does not support the check.
+    #[doc(hidden)]
+    pub async fn check_object_store(
+        &self,
+        broker: i32,
+    ) -> Result<Option<Result<(), String>>, AdminError> {
+        let request = |version: i16| DescribeLogDirsRequest {
+            topics: Some(Vec::new()),
+            // Version 1 has no tagged fields.
+            unknown_tagged_fields: Vec::from_iter(
+                (version >= 2).then(|| check::field(String::new())),
+            ),
+        };
+        // The broker's timeout must expire before the client's, or the cause is lost.
+        let (client, timeout) = (&self.client, 2 * check::TIMEOUT);
+        let call = client.call_within(broker, ConnectionKind::Main, i16::MAX, timeout, request);
+        let (_, response) = call.await?;
+        BrokerError::check(response.error_code, None)?;
+        let text = check::text(&response.unknown_tagged_fields);
+        Ok(text.map(|it| it.is_empty().then_some(()).ok_or_else(|| it.to_owned())))
     }
 
     /// Adds a running controller to the voter set (KIP-853). `directory_id` identifies its metadata

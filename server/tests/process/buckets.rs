@@ -1,25 +1,39 @@
-//! The default binary reaches a bucket. `cargo xtask interop tiered` tests with a real S3 server.
+//! The default binary reaches a bucket, and its commands report a failing store.
+//! `cargo xtask interop tiered` tests with a real S3 server.
 
 use std::{
-    io::{BufRead as _, BufReader},
+    fs,
+    io::{BufRead as _, BufReader, Write as _},
     net::TcpListener,
+    os::unix::fs::symlink,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::mpsc,
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
+
+use serde_json::Value;
 
 use crate::broker::{self, Process};
 
-/// Gives `command` an S3 endpoint on loopback. The result waits for its first request line.
-fn endpoint(command: &mut Command) -> impl FnOnce() -> String + use<> {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+const ENABLED: &str = "remote.log.storage.system.enable=true";
+const BUCKET: &str = "ottla.remote.storage.url=s3://tier/prefix";
+const SECRET: &str = "hunter2";
+
+fn use_endpoint(command: &mut Command, listener: &TcpListener) {
     let url = format!("http://{}", listener.local_addr().unwrap());
     command.env_clear().envs([
         ("AWS_ENDPOINT_URL", &*url),
         ("AWS_ACCESS_KEY_ID", "dummy"),
-        ("AWS_SECRET_ACCESS_KEY", "dummy"),
+        ("AWS_SECRET_ACCESS_KEY", SECRET),
     ]);
+}
+
+/// Gives `command` an S3 endpoint on loopback. The result waits for its first request line.
+fn endpoint(command: &mut Command) -> impl FnOnce() -> String + use<> {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    use_endpoint(command, &listener);
     let (sender, receiver) = mpsc::channel();
     thread::spawn(move || {
         let mut lines = BufReader::new(listener.accept().unwrap().0).lines();
@@ -32,11 +46,7 @@ fn endpoint(command: &mut Command) -> impl FnOnce() -> String + use<> {
 fn server_sends_requests_to_its_bucket() {
     let dir = tempfile::tempdir().unwrap();
     let (data, port) = (dir.path().join("data"), broker::free_port());
-    let settings = [
-        "remote.log.storage.system.enable=true",
-        "ottla.remote.storage.url=s3://tier/prefix",
-    ];
-    let mut command = broker::command(&data, port, &settings);
+    let mut command = broker::command(&data, port, &[ENABLED, BUCKET]);
     let request = endpoint(&mut command);
     let node = Process::of(command.spawn().unwrap(), &data, port);
     let mut create = Command::new(broker::binary());
@@ -58,4 +68,184 @@ fn copy_sends_requests_to_its_bucket() {
         Some(1)
     );
     assert!(request().starts_with("GET /tier"));
+}
+
+/// An S3 endpoint that responds to every request with this error. Also returns the request heads.
+fn rejecting(status: u16, code: &str) -> (TcpListener, mpsc::Receiver<String>) {
+    let body = format!("<Error><Code>{code}</Code></Error>");
+    let response = format!(
+        "HTTP/1.1 {status} No\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (accepting, (sender, receiver)) = (listener.try_clone().unwrap(), mpsc::channel());
+    thread::spawn(move || {
+        for mut stream in accepting.incoming().map_while(Result::ok) {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let _ = sender.send(lines.take_while(|it| !it.is_empty()).collect::<String>());
+            let _ = stream.write_all(response.as_bytes());
+        }
+    });
+    (listener, receiver)
+}
+
+fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    while !holds() {
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
+        thread::yield_now();
+    }
+}
+
+/// A command for `node` that ends even if it waits in vain.
+fn tool(node: &Process, line: &str) -> Command {
+    let mut command = Command::new("timeout");
+    command.arg("120").arg(broker::binary());
+    command.args(line.split(' ')).args(["-b", &node.address()]);
+    command
+}
+
+/// `ottla doctor` for the file of a node with tiered storage.
+fn doctor_of_file(data: &Path, setting: &str) -> Command {
+    let node = "process.roles=broker,controller\nnode.id=1\nlisteners=PLAINTEXT://127.0.0.1:0";
+    let text = format!("{node}\nlog.dirs={}\n{ENABLED}\n{setting}", data.display());
+    let file = data.with_extension("properties");
+    fs::write(&file, text).unwrap();
+    let mut command = Command::new(broker::binary());
+    command.arg("doctor").arg(file);
+    command
+}
+
+/// Whether `ottla doctor` has a finding of this level with `text`.
+fn finds(mut doctor: Command, level: &str, text: &str) -> bool {
+    let output = doctor.arg("--json").output().unwrap();
+    println!("{output:?}");
+    assert!(!format!("{output:?}").contains(SECRET));
+    let findings: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
+    findings
+        .iter()
+        .any(|it| it["level"] == level && it["message"].as_str().unwrap().contains(text))
+}
+
+#[test]
+fn doctor_of_a_file_only_reads_a_bucket_and_accepts_a_new_one() {
+    let dir = tempfile::tempdir().unwrap();
+    for (status, code, level, text) in [
+        (404, "NoSuchKey", "ok", "can read the object store"),
+        (404, "NoSuchBucket", "error", "store: NoSuchBucket"),
+        (403, "InvalidAccessKeyId", "error", "access is denied"),
+    ] {
+        let (listener, requests) = rejecting(status, code);
+        let mut doctor = doctor_of_file(&dir.path().join("data"), BUCKET);
+        use_endpoint(&mut doctor, &listener);
+        assert!(finds(doctor, level, text), "{code}");
+        assert!(requests.try_iter().all(|it| it.starts_with("GET /tier")));
+    }
+}
+
+#[test]
+fn doctor_reports_a_broker_whose_bucket_denies_access_or_never_responds() {
+    for (listener, text) in [
+        (rejecting(403, "InvalidToken").0, "store: access is denied"),
+        (
+            TcpListener::bind("127.0.0.1:0").unwrap(),
+            "store: timed out",
+        ),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let (data, port) = (dir.path().join("data"), broker::free_port());
+        let mut command = broker::command(&data, port, &[ENABLED, BUCKET]);
+        use_endpoint(&mut command, &listener);
+        let node = Process::of(command.spawn().unwrap(), &data, port);
+        until(text, || finds(tool(&node, "doctor"), "error", text));
+    }
+}
+
+#[test]
+fn doctor_accepts_a_new_folder_and_reports_one_that_cannot_be_created() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, store) = (dir.path().join("data"), dir.path().join("data-remote"));
+    assert!(finds(doctor_of_file(&data, ""), "ok", "the object store"));
+    assert!(!store.exists());
+    // Permissions would not stop root.
+    symlink(dir.path().join("missing"), store).unwrap();
+    assert!(finds(
+        doctor_of_file(&data, ""),
+        "error",
+        "store: cannot write"
+    ));
+    let node = Process::start(&data, broker::free_port(), &[ENABLED]);
+    let text = "write test failed";
+    until(text, || finds(tool(&node, "doctor"), "error", text));
+}
+
+fn record(offset: u8) -> String {
+    format!("{offset:0700}\n")
+}
+
+/// Starts a node whose topic `t` has two records. The first is only in the store.
+fn with_remote_record(dir: &Path) -> Process {
+    let settings = [
+        ENABLED,
+        "remote.log.manager.task.interval.ms=20",
+        "log.retention.check.interval.ms=20",
+    ];
+    let node = Process::start(&dir.join("data"), broker::free_port(), &settings);
+    let create = "topic create t -p 1 -c remote.storage.enable=true -c local.retention.bytes=1 \
+                  -c internal.segment.bytes=1024";
+    let created = tool(&node, create).output().unwrap();
+    assert!(created.status.success(), "{created:?}");
+    for offset in 0..2 {
+        fs::write(dir.join("input"), record(offset)).unwrap();
+        let input = fs::File::open(dir.join("input")).unwrap();
+        let produced = tool(&node, "produce t").stdin(input).output().unwrap();
+        assert!(produced.status.success(), "{produced:?}");
+    }
+    let first = node.data.join("t-0/00000000000000000000.log");
+    until("local retention", || !first.exists());
+    node
+}
+
+/// The first file at or below `path` whose name ends with `suffix`.
+fn object(path: PathBuf, suffix: &str) -> Option<PathBuf> {
+    match fs::read_dir(&path) {
+        Ok(entries) => entries.flatten().find_map(|it| object(it.path(), suffix)),
+        Err(_) => path.to_str()?.ends_with(suffix).then_some(path),
+    }
+}
+
+#[test]
+fn doctor_accepts_a_working_store_and_reports_stopped_tiering() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = with_remote_record(dir.path());
+    let text = "can read its object store";
+    until(text, || finds(tool(&node, "doctor"), "ok", text));
+    assert!(node.terminate().success());
+    let manifest = object(dir.path().join("data-remote"), "manifest").unwrap();
+    fs::write(manifest, "damaged").unwrap();
+    let node = Process::start(&dir.path().join("data"), broker::free_port(), &[ENABLED]);
+    let text = "has stopped tiering";
+    until(text, || finds(tool(&node, "doctor"), "error", text));
+}
+
+#[test]
+fn consume_warns_once_of_a_missing_object_and_continues_when_it_returns() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = with_remote_record(dir.path());
+    let segment = object(dir.path().join("data-remote"), ".segment").unwrap();
+    let moved = dir.path().join("moved");
+    fs::rename(&segment, &moved).unwrap();
+    let mut consume = tool(&node, "consume t --from-beginning -n 2");
+    consume.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = consume.spawn().unwrap();
+    let lines = BufReader::new(child.stderr.take().unwrap()).lines();
+    let mut warnings = lines
+        .map(Result::unwrap)
+        .filter(|it| it.contains("warning: t-0: ") && it.contains("KAFKA_STORAGE_ERROR"));
+    let has_warned = warnings.next().is_some();
+    fs::rename(moved, segment).unwrap();
+    let (repeats, output) = (warnings.count(), child.wait_with_output().unwrap());
+    assert_eq!((has_warned, repeats), (true, 0), "{output:?}");
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(output.stdout, [record(0), record(1)].concat().as_bytes());
 }

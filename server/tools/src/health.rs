@@ -167,6 +167,12 @@ impl Node {
         }
     }
 
+    /// The sentence in [`Health::problems`] for a node that is not up.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let (state, reason) = (self.state.name(), self.reason.as_ref()?);
+        Some(format!("node {} is {state}: {reason}", self.id))
+    }
+
     pub fn is_broker(&self) -> bool {
         self.roles.contains(&Role::Broker)
     }
@@ -566,12 +572,8 @@ impl Health {
     }
 
     fn list_problems(&mut self) {
-        for node in &self.nodes {
-            if let Some(reason) = &node.reason {
-                let problem = format!("node {} is {}: {reason}", node.id, node.state.name());
-                self.problems.push(problem);
-            }
-        }
+        self.problems
+            .extend(self.nodes.iter().filter_map(Node::problem));
         for (partitions, state) in [
             (&self.offline, "offline"),
             (&self.under_min_isr, "below min.insync.replicas"),

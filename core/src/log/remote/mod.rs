@@ -22,6 +22,8 @@ mod cache;
 #[doc(hidden)]
 pub mod changes;
 #[doc(hidden)]
+pub mod check;
+#[doc(hidden)]
 pub mod claim;
 mod config;
 mod copy;

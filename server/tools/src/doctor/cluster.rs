@@ -8,7 +8,7 @@ use ottla_client::{
 };
 use ottla_io::{Clock as _, real::RealIo};
 
-use super::{disks, findings::Findings, listeners::is_loopback, settings};
+use super::{disks, findings::Findings, listeners::is_loopback, settings, store};
 use crate::{
     connection::Session,
     health::{self, Health, Node, State},
@@ -43,12 +43,15 @@ pub(super) async fn check(
     }
     let brokers: Vec<&Node> = health.nodes.iter().filter(|it| it.is_broker()).collect();
     let has_peers = brokers.len() > 1;
-    for node in brokers
+    let live: Vec<i32> = brokers
         .iter()
         .filter(|node| node.unfenced && node.state != State::Down)
-    {
-        check_broker(&admin, node.id, has_peers, findings).await;
+        .map(|node| node.id)
+        .collect();
+    for id in &live {
+        check_broker(&admin, *id, has_peers, findings).await;
     }
+    store::check_brokers(&admin, &live, findings).await;
     if brokers.iter().any(|it| it.rack.is_some()) && brokers.iter().any(|it| it.rack.is_none()) {
         let message = "only some brokers have a rack, so replicas are placed unevenly";
         findings.warning("settings", message, "set broker.rack on every broker");
@@ -87,8 +90,7 @@ fn check_nodes(health: &Health, bootstrap: &str, findings: &mut Findings) {
                 message,
                 format!("{advertise}, and check the firewall"),
             );
-        } else if let Some(reason) = reason {
-            let message = format!("node {id} is {}: {reason}", node.state.name());
+        } else if let Some(message) = node.problem() {
             let remedy =
                 "read the node's log and start it, or remove it with `ottla cluster decommission`";
             findings.error("cluster", message, remedy);
@@ -111,8 +113,18 @@ fn check_nodes(health: &Health, bootstrap: &str, findings: &mut Findings) {
         "listeners",
         "every live broker responds at its advertised address",
     );
-    for problem in health.problems.iter().filter(|it| !it.starts_with("node ")) {
-        let remedy = "start the nodes that are down; `ottla cluster health` has the details";
+    for problem in &health.problems {
+        let remedy = match problem.starts_with("node ") {
+            true if health
+                .nodes
+                .iter()
+                .any(|it| it.problem().as_ref() == Some(problem)) =>
+            {
+                continue;
+            }
+            true => "read the node's log",
+            false => "start the nodes that are down; `ottla cluster health` has the details",
+        };
         findings.error("cluster", problem, remedy);
     }
     for what in &health.unchecked {

@@ -7,6 +7,7 @@ mod findings;
 mod host;
 mod listeners;
 mod settings;
+mod store;
 
 use std::{path::PathBuf, process::ExitCode};
 
@@ -18,8 +19,8 @@ use super::{config_file, connection::Cluster, node_config::advertise, tool};
 /// Checks a machine or a cluster for problems, and suggests remedies.
 ///
 /// This machine's limits and clock are always checked. With a properties file, so are that node's
-/// disks, listeners and settings. Without a file, or with a connection option, so is the cluster.
-/// Exits with status 1 if there is an error.
+/// disks, listeners, object store and settings. Without a file, or with a connection option, so is
+/// the cluster. Exits with status 1 if there is an error.
 #[derive(Debug, Args)]
 pub struct DoctorArgs {
     /// The server.properties of a node on this machine. The node may be running.
@@ -48,6 +49,7 @@ pub(crate) fn run(args: DoctorArgs) -> ExitCode {
                 advertise(&mut config);
                 disks::check(&io, &config, &mut findings).await;
                 listeners::check(&io, &config, &mut findings).await;
+                store::check_file(&io, &config, &mut findings).await;
                 settings::check_file(&config, &mut findings);
             }
             Some(Err(error)) => {

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use ottla_core::replica::loss_alerts;
+use ottla_core::{log::remote::check, replica::loss_alerts};
 use ottla_io::{Disk, Io};
 use ottla_wire::{
     ErrorCode, Str,
@@ -29,9 +29,16 @@ pub async fn handle<I: Io>(
     let wants_alerts =
         context.api_version >= 2 && request.topics.as_ref().is_some_and(Vec::is_empty);
     let alerts = wants_alerts.then(|| loss_alerts::field(&broker.storage.loss_alerts()));
+    let mut fields = Vec::from_iter(alerts.flatten());
+    if check::text(&request.unknown_tagged_fields).is_some()
+        && let Some(remote) = broker.storage.remote()
+    {
+        let failure = remote.store.check().await.err().map(|it| it.to_string());
+        fields.push(check::field(failure.unwrap_or_default()));
+    }
     DescribeLogDirsResponse {
         results: describe(broker, request).await,
-        unknown_tagged_fields: Vec::from_iter(alerts.flatten()),
+        unknown_tagged_fields: fields,
         ..Default::default()
     }
 }
