@@ -304,6 +304,11 @@ impl<I: Io> Client<I> {
         &self.shared.config
     }
 
+    /// The deadline of an operation that starts now (`default.api.timeout.ms`).
+    pub(crate) fn api_deadline(&self) -> Instant {
+        self.io.now().monotonic.after(self.config().api_timeout)
+    }
+
     /// A snapshot of the cached metadata. Sends no request.
     #[must_use]
     pub fn metadata(&self) -> Arc<Metadata> {
@@ -529,10 +534,7 @@ impl<'a, I: Io> Retry<'a, I> {
 
     /// Sets the deadline to `api_timeout` from now.
     pub(crate) fn new(client: &'a Client<I>) -> Self {
-        Self::until(
-            client,
-            client.io.now().monotonic.after(client.config().api_timeout),
-        )
+        Self::until(client, client.api_deadline())
     }
 
     pub(crate) fn failures(&self) -> u32 {

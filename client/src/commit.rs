@@ -18,7 +18,7 @@ use crate::{
     client::{Client, ConnectionKind, Retry},
     coordinator::GroupError,
     error::{BrokerError, RequestError},
-    types::{OffsetAndMetadata, TopicPartition},
+    types::{OffsetAndMetadata, TopicPartition, by_topic, numbers_by_topic},
 };
 
 /// The group identity that a commit is sent with.
@@ -54,19 +54,13 @@ pub(crate) async fn commit<I: Io>(
     committer: &Committer,
     offsets: &BTreeMap<TopicPartition, OffsetAndMetadata>,
 ) -> Result<BTreeMap<TopicPartition, Result<(), BrokerError>>, RequestError> {
-    let mut topics: BTreeMap<Str, Vec<OffsetCommitRequestPartition>> = BTreeMap::new();
-    for (partition, offset) in offsets {
-        topics
-            .entry(partition.topic.clone())
-            .or_default()
-            .push(OffsetCommitRequestPartition {
-                partition_index: partition.partition,
-                committed_offset: offset.offset,
-                committed_leader_epoch: offset.leader_epoch.unwrap_or(-1),
-                committed_metadata: Some(offset.metadata.as_str().into()),
-                ..Default::default()
-            });
-    }
+    let topics = by_topic(offsets, |partition, offset| OffsetCommitRequestPartition {
+        partition_index: partition.partition,
+        committed_offset: offset.offset,
+        committed_leader_epoch: offset.leader_epoch.unwrap_or(-1),
+        committed_metadata: Some(offset.metadata.as_str().into()),
+        ..Default::default()
+    });
     let build = |_| OffsetCommitRequest {
         group_id: committer.group.clone(),
         generation_id_or_member_epoch: committer.generation,
@@ -136,16 +130,7 @@ async fn fetch_once<I: Io>(
     partitions: Option<&[TopicPartition]>,
     stable: bool,
 ) -> Result<BTreeMap<TopicPartition, OffsetAndMetadata>, GroupError> {
-    let topics = partitions.map(|partitions| {
-        let mut topics: BTreeMap<Str, Vec<i32>> = BTreeMap::new();
-        for partition in partitions {
-            topics
-                .entry(partition.topic.clone())
-                .or_default()
-                .push(partition.partition);
-        }
-        topics
-    });
+    let topics = partitions.map(numbers_by_topic);
     let build = |version: i16| fetch_request(version, group, topics, stable);
     let result = client
         .call(

@@ -16,7 +16,7 @@ use ottla_wire::{
 use crate::{
     client::{Client, ConnectionKind, Retry, TopicError},
     error::{BrokerError, RequestError},
-    types::{IsolationLevel, OffsetAndTimestamp, OffsetSpec, TopicPartition},
+    types::{IsolationLevel, OffsetAndTimestamp, OffsetSpec, TopicPartition, by_topic},
 };
 
 /// Why a request to a partition leader failed.
@@ -55,6 +55,11 @@ impl From<TopicError> for PartitionError {
 
 /// A result for each requested partition.
 pub type PerPartition<T> = BTreeMap<TopicPartition, Result<T, PartitionError>>;
+
+/// Whether `partition` has failed with a retriable error.
+pub(crate) fn should_retry<T>(results: &PerPartition<T>, partition: &TopicPartition) -> bool {
+    matches!(results.get(partition), Some(Err(error)) if error.is_retriable())
+}
 
 impl<I: Io> Client<I> {
     /// Groups partitions by leader. A partition without a known leader gets an error in `results`.
@@ -123,12 +128,7 @@ impl<I: Io> Client<I> {
                 results.extend(round)
             })
             .await;
-            let should_retry = |p: &TopicPartition| {
-                results
-                    .get(p)
-                    .is_some_and(|a| a.as_ref().is_err_and(PartitionError::is_retriable))
-            };
-            remaining.retain(|partition, _| should_retry(partition));
+            remaining.retain(|partition, _| should_retry(&results, partition));
             if remaining.is_empty() || !retry.backoff().await {
                 return results;
             }
@@ -169,21 +169,17 @@ impl<I: Io> Client<I> {
         isolation: IsolationLevel,
     ) -> PerPartition<OffsetAndTimestamp> {
         let metadata = self.metadata();
-        let mut topics: BTreeMap<Str, Vec<ListOffsetsPartition>> = BTreeMap::new();
-        for (partition, spec) in requested {
+        let topics = by_topic(requested, |partition, spec| {
             let epoch = metadata
                 .leader(&partition.topic, partition.partition)
                 .map_or(-1, |(_, e)| e);
-            topics
-                .entry(partition.topic.clone())
-                .or_default()
-                .push(ListOffsetsPartition {
-                    partition_index: partition.partition,
-                    current_leader_epoch: epoch,
-                    timestamp: spec.timestamp(),
-                    ..Default::default()
-                });
-        }
+            ListOffsetsPartition {
+                partition_index: partition.partition,
+                current_leader_epoch: epoch,
+                timestamp: spec.timestamp(),
+                ..Default::default()
+            }
+        });
         let timeout_ms =
             i32::try_from(self.config().request_timeout.as_millis()).unwrap_or(i32::MAX);
         let build = move |version: i16| ListOffsetsRequest {

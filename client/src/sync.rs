@@ -1,13 +1,8 @@
 //! A lock helper that ignores poisoning, and an awaitable flag.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+// Poisoning is ignored: no code here panics half-way through a change.
+pub(crate) use ottla_io::lock;
 use tokio::sync::watch;
-
-/// Locks `mutex`, poisoned or not: no code here panics half-way through a change.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// A one-shot event that many tasks can await.
 #[derive(Debug)]

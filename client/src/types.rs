@@ -1,5 +1,7 @@
 //! Small types that producer, consumer and admin share.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use ottla_wire::Str;
 
@@ -26,6 +28,24 @@ impl std::fmt::Display for TopicPartition {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}-{}", self.topic, self.partition)
     }
+}
+
+/// Groups per-partition values by topic, as requests list them. `entry` converts each value.
+pub(crate) fn by_topic<'a, V, T>(
+    values: impl IntoIterator<Item = (&'a TopicPartition, V)>,
+    entry: impl Fn(&'a TopicPartition, V) -> T,
+) -> BTreeMap<Str, Vec<T>> {
+    let mut topics: BTreeMap<_, Vec<T>> = BTreeMap::new();
+    for (name, value) in values {
+        let entries = topics.entry(name.topic.clone()).or_default();
+        entries.push(entry(name, value));
+    }
+    topics
+}
+
+/// Groups partition numbers by topic.
+pub(crate) fn numbers_by_topic(partitions: &[TopicPartition]) -> BTreeMap<Str, Vec<i32>> {
+    by_topic(partitions.iter().map(|it| (it, ())), |it, ()| it.partition)
 }
 
 /// A header of a record. A record may have several with one key, and their order is kept.

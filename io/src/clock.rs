@@ -69,3 +69,12 @@ pub trait Clock {
         }
     }
 }
+
+/// Completes at `deadline`; never if there is none. The timer starts at the first poll.
+#[doc(hidden)]
+pub async fn wait_for_timer(clock: &impl Clock, deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => clock.sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
+}

@@ -31,7 +31,7 @@ pub use clock::Clock;
 pub use compat::memory;
 pub use disk::{Disk, File, OpenMode, read_credential_file};
 pub use net::{Listener, Net, Stream};
-pub use task::{Spawn, Task, TaskLost};
+pub use task::{Spawn, Task, TaskLost, lock};
 
 /// A source of random bytes: the operating system in production, a seeded generator in the
 /// simulator.

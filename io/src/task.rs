@@ -6,11 +6,19 @@
 use std::{
     future::Future,
     pin::Pin,
+    sync::{Mutex, MutexGuard, PoisonError},
     task::{Context, Poll},
 };
 
 use futures_util::future::{AbortHandle, Abortable, BoxFuture};
 use tokio::sync::oneshot;
+
+/// Locks `mutex`, even if a task has panicked while holding it.
+#[doc(hidden)]
+#[inline]
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// Starts tasks on the backend's executor.
 pub trait Spawn {

@@ -5,7 +5,7 @@
 //! random stream, derived from the seed.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -15,7 +15,7 @@ use ottla_core::{
     expiry::ExpiryClock,
     time::{Instant, Now, Timestamp},
 };
-use ottla_io::{Clock, Io, Random, Spawn};
+use ottla_io::{Clock, Io, Random, Spawn, lock};
 
 use crate::{
     clock::SimClock, disk::SimDisk, event::Recorder, net::SimNet, process::Process,
@@ -102,10 +102,7 @@ impl Clock for SimIo {
 
 impl Random for SimIo {
     fn fill_random(&self, bytes: &mut [u8]) {
-        self.random
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .fill(bytes);
+        lock(&self.random).fill(bytes);
     }
 }
 

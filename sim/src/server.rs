@@ -6,7 +6,7 @@ mod secured;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -19,7 +19,7 @@ use ottla::{
     settings::BrokerSettings,
 };
 use ottla_core::{marks, recorder::FILE_NAME};
-use ottla_io::Spawn;
+use ottla_io::{Spawn, lock};
 use ottla_wire::Uuid;
 use tokio::sync::Mutex as AsyncMutex;
 
@@ -247,8 +247,7 @@ impl Server {
         );
         let node = self.world.add_node(&name, 0);
         node.disk().restore(self.node.disk().snapshot());
-        let overrides = self.overrides.lock();
-        let mut overrides = overrides.unwrap_or_else(PoisonError::into_inner).clone();
+        let mut overrides = lock(&self.overrides).clone();
         let [old, new] = [&self.node, &node].map(|it| format!("//{}:", it.address()));
         overrides
             .values_mut()
@@ -396,20 +395,12 @@ impl Server {
 
     /// Adds configuration overrides, which apply from the next start.
     pub fn reconfigure(&self, config: &BTreeMap<String, String>) {
-        let mut overrides = self
-            .overrides
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut overrides = lock(&self.overrides);
         overrides.extend(config.clone());
     }
 
     fn settings(&self) -> Vec<String> {
-        pairs(
-            &self
-                .overrides
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner),
-        )
+        pairs(&lock(&self.overrides))
     }
 
     /// Records an event if recovery has truncated a log since the last call. The broker also logs
@@ -540,6 +531,6 @@ impl Server {
     }
 
     fn with<T>(&self, update: impl FnOnce(&mut State) -> T) -> T {
-        update(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
+        update(&mut lock(&self.state))
     }
 }

@@ -7,10 +7,11 @@
 
 use std::{
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use madsim::{runtime::Handle, task::NodeId as MadsimNode};
+use ottla_io::lock;
 
 use crate::{
     clock::SimClock,
@@ -270,9 +271,6 @@ impl Node {
     }
 
     fn state(&self) -> MutexGuard<'_, NodeState> {
-        self.inner
-            .state
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner.state)
     }
 }

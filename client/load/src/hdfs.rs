@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet,
     hash::{BuildHasher as _, RandomState},
     ops::Range,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use hdfs_native::{
 };
 use ottla_client::load::{Store, StoreError, StoreFile};
 use ottla_core::time::{Duration, Timestamp};
+use ottla_io::lock;
 
 /// The permissions of new directories, before the NameNode's umask.
 const DIRECTORY_MODE: u32 = 0o755;
@@ -122,11 +123,7 @@ impl Hdfs {
         let Some((parent, _)) = path.rsplit_once('/') else {
             return Ok(());
         };
-        let created_dirs = || {
-            self.created_dirs
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-        };
+        let created_dirs = || lock(&self.created_dirs);
         if !created_dirs().contains(parent) {
             self.client.mkdirs(parent, DIRECTORY_MODE, true).await?;
             created_dirs().insert(parent.to_owned());
@@ -162,10 +159,7 @@ impl Hdfs {
             Err(error) if is_missing(&error) => match self.status(from).await? {
                 // The target directory was deleted, so a retry must create it again.
                 Some(_) => {
-                    let mut created_dirs = self
-                        .created_dirs
-                        .lock()
-                        .unwrap_or_else(PoisonError::into_inner);
+                    let mut created_dirs = lock(&self.created_dirs);
                     created_dirs.clear();
                     Err(error)
                 }

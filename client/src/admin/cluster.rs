@@ -15,11 +15,11 @@ use ottla_wire::{
     },
 };
 
-use super::{Admin, AdminError, ControllerListener, PerPartition, partitions::by_topic};
+use super::{Admin, AdminError, ControllerListener, PerPartition};
 use crate::{
     error::{BrokerError, RequestError},
     metadata::{Broker, Metadata},
-    types::TopicPartition,
+    types::{TopicPartition, numbers_by_topic},
 };
 
 /// The result of [`Admin::describe_cluster`].
@@ -208,7 +208,7 @@ impl<I: Io> Admin<I> {
         path: &str,
         partitions: &[TopicPartition],
     ) -> Result<PerPartition<()>, AdminError> {
-        let topics = by_topic(partitions.iter().map(|one| (one, one.partition)));
+        let topics = numbers_by_topic(partitions);
         let topic = |(name, partitions)| AlterReplicaLogDirTopic {
             name,
             partitions,

@@ -11,7 +11,10 @@ use ottla_wire::messages::{
 };
 
 use super::{Admin, AdminError};
-use crate::{error::BrokerError, types::TopicPartition};
+use crate::{
+    error::BrokerError,
+    types::{TopicPartition, by_topic, numbers_by_topic},
+};
 
 /// The type of leader election.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,7 +50,7 @@ impl<I: Io> Admin<I> {
         partitions: Option<&[TopicPartition]>,
     ) -> Result<PerPartition<()>, AdminError> {
         let requested = partitions.map(|partitions| {
-            let topics = by_topic(partitions.iter().map(|entry| (entry, entry.partition)));
+            let topics = numbers_by_topic(partitions);
             let topics = topics.into_iter();
             let topic = |(topic, partitions)| TopicPartitions {
                 topic,
@@ -93,12 +96,12 @@ impl<I: Io> Admin<I> {
         moves: &BTreeMap<TopicPartition, Option<Vec<i32>>>,
     ) -> Result<PerPartition<()>, AdminError> {
         let partition =
-            |(name, replicas): (&TopicPartition, &Option<Vec<i32>>)| ReassignablePartition {
+            |name: &TopicPartition, replicas: &Option<Vec<i32>>| ReassignablePartition {
                 partition_index: name.partition,
                 replicas: replicas.clone(),
                 ..Default::default()
             };
-        let topics = by_topic(moves.iter().map(|entry| (entry.0, partition(entry))));
+        let topics = by_topic(moves, partition);
         let topics: Vec<_> = topics
             .into_iter()
             .map(|(name, partitions)| ReassignableTopic {
@@ -170,15 +173,4 @@ impl<I: Io> Admin<I> {
         BrokerError::check(response.error_code, response.error_message.as_deref())?;
         Ok(())
     }
-}
-
-/// Groups per-partition values by topic.
-pub(super) fn by_topic<'a, T>(
-    partitions: impl Iterator<Item = (&'a TopicPartition, T)>,
-) -> BTreeMap<ottla_wire::Str, Vec<T>> {
-    let mut topics: BTreeMap<_, Vec<T>> = BTreeMap::new();
-    for (name, value) in partitions {
-        topics.entry(name.topic.clone()).or_default().push(value);
-    }
-    topics
 }

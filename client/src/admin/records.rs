@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ottla_io::Io;
 use ottla_wire::{
-    ErrorCode, Str,
+    ErrorCode,
     messages::{
         DeleteRecordsRequest,
         delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic},
@@ -15,8 +15,8 @@ use super::Admin;
 use crate::{
     client::{ConnectionKind, Retry},
     error::BrokerError,
-    offsets::{PartitionError, PerPartition},
-    types::{IsolationLevel, OffsetAndTimestamp, OffsetSpec, TopicPartition},
+    offsets::{PartitionError, PerPartition, should_retry},
+    types::{IsolationLevel, OffsetAndTimestamp, OffsetSpec, TopicPartition, by_topic},
 };
 
 impl<I: Io> Admin<I> {
@@ -26,12 +26,7 @@ impl<I: Io> Admin<I> {
         requested: &BTreeMap<TopicPartition, OffsetSpec>,
         isolation: IsolationLevel,
     ) -> PerPartition<OffsetAndTimestamp> {
-        let deadline = self
-            .client
-            .io
-            .now()
-            .monotonic
-            .after(self.client.config().api_timeout);
+        let deadline = self.client.api_deadline();
         self.client
             .list_offsets(requested, isolation, deadline)
             .await
@@ -43,12 +38,7 @@ impl<I: Io> Admin<I> {
         &self,
         before: &BTreeMap<TopicPartition, i64>,
     ) -> PerPartition<i64> {
-        let deadline = self
-            .client
-            .io
-            .now()
-            .monotonic
-            .after(self.client.config().api_timeout);
+        let deadline = self.client.api_deadline();
         let mut retry = Retry::until(&self.client, deadline);
         let mut results = PerPartition::new();
         let mut remaining = before.clone();
@@ -61,12 +51,7 @@ impl<I: Io> Admin<I> {
                 self.delete_records_of(leader, &partitions, &mut results)
                     .await;
             }
-            let should_retry = |p: &TopicPartition| {
-                results
-                    .get(p)
-                    .is_some_and(|a| a.as_ref().is_err_and(PartitionError::is_retriable))
-            };
-            remaining.retain(|partition, _| should_retry(partition));
+            remaining.retain(|partition, _| should_retry(&results, partition));
             if remaining.is_empty() || !retry.backoff().await {
                 return results;
             }
@@ -84,15 +69,11 @@ impl<I: Io> Admin<I> {
         before: &BTreeMap<TopicPartition, i64>,
         results: &mut PerPartition<i64>,
     ) {
-        let mut topics: BTreeMap<Str, Vec<DeleteRecordsPartition>> = BTreeMap::new();
-        for (partition, &offset) in before {
-            let one = DeleteRecordsPartition {
-                partition_index: partition.partition,
-                offset,
-                ..Default::default()
-            };
-            topics.entry(partition.topic.clone()).or_default().push(one);
-        }
+        let topics = by_topic(before, |partition, &offset| DeleteRecordsPartition {
+            partition_index: partition.partition,
+            offset,
+            ..Default::default()
+        });
         let timeout_ms = self.timeout_ms();
         let build = move |_| DeleteRecordsRequest {
             topics: topics

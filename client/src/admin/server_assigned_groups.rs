@@ -8,7 +8,7 @@ use ottla_wire::{ErrorCode, Str, messages::*};
 use super::{Admin, AdminError, GroupDescription, MemberDescription};
 use crate::{
     error::{BrokerError, RequestError},
-    types::TopicPartition,
+    types::{TopicPartition, by_topic},
 };
 
 /// A share group's progress in one partition.
@@ -201,14 +201,12 @@ impl<I: Io> Admin<I> {
             AlterShareGroupOffsetsRequestPartition as Partition,
             AlterShareGroupOffsetsRequestTopic as Topic,
         };
-        let (group, mut topics) = (group.into(), BTreeMap::<Str, Vec<_>>::new());
-        for (it, &start_offset) in offsets {
-            topics.entry(it.topic.clone()).or_default().push(Partition {
-                partition_index: it.partition,
-                start_offset,
-                ..Default::default()
-            });
-        }
+        let group = group.into();
+        let topics = by_topic(offsets, |it, &start_offset| Partition {
+            partition_index: it.partition,
+            start_offset,
+            ..Default::default()
+        });
         let topics = topics.into_iter().map(|(topic_name, partitions)| Topic {
             topic_name,
             partitions,

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use ottla_io::Io;
+use ottla_io::{Io, clock::wait_for_timer};
 use ottla_wire::{
     ErrorCode, Str,
     messages::{
@@ -102,12 +102,7 @@ struct Task<I: Io> {
 
 impl<I: Io> Task<I> {
     async fn wait(&self, until: Option<ottla_core::time::Instant>) {
-        let timer = async {
-            match until {
-                Some(at) => self.client.io.sleep_until(at).await,
-                None => std::future::pending().await,
-            }
-        };
+        let timer = wait_for_timer(&self.client.io, until);
         tokio::select! {
             biased;
             () = self.inner.group_wake.notified() => {}

@@ -547,12 +547,7 @@ impl<I: Io> Consumer<I> {
         &self,
         requested: &BTreeMap<TopicPartition, OffsetSpec>,
     ) -> PerPartition<OffsetAndTimestamp> {
-        let deadline = self
-            .client
-            .io
-            .now()
-            .monotonic
-            .after(self.client.config().api_timeout);
+        let deadline = self.client.api_deadline();
         self.client
             .list_offsets(requested, self.inner.config.isolation_level, deadline)
             .await
@@ -560,12 +555,7 @@ impl<I: Io> Consumer<I> {
 
     /// Returns a topic's partition count, waiting up to `default.api.timeout.ms` for metadata.
     pub async fn partitions(&self, topic: &str) -> Result<i32, ConsumerError> {
-        let deadline = self
-            .client
-            .io
-            .now()
-            .monotonic
-            .after(self.client.config().api_timeout);
+        let deadline = self.client.api_deadline();
         let known = self.client.wait_for_topic(&topic.into(), deadline).await;
         let metadata = known.map_err(|error| ConsumerError::Topics {
             topics: [topic.into()].into(),

@@ -3,8 +3,6 @@
 //!
 //! A newer version is decoded as the latest known one, because versions only append fields.
 
-use std::collections::BTreeMap;
-
 use bytes::{BufMut, Bytes, BytesMut};
 use ottla_wire::{
     DecodeError, Decoder, EncodeError, Encoder, Message, Str,
@@ -15,13 +13,13 @@ use ottla_wire::{
 };
 
 use super::assignor::Subscription;
-use crate::types::TopicPartition;
+use crate::types::{TopicPartition, numbers_by_topic};
 
 pub(crate) fn encode_subscription(subscription: &Subscription) -> Result<Bytes, EncodeError> {
     let message = ConsumerProtocolSubscription {
         topics: subscription.topics.clone(),
         user_data: subscription.user_data.clone(),
-        owned_partitions: by_topic(&subscription.owned)
+        owned_partitions: numbers_by_topic(&subscription.owned)
             .into_iter()
             .map(
                 |(topic, partitions)| consumer_protocol_subscription::TopicPartition {
@@ -59,7 +57,7 @@ pub(crate) fn decode_subscription(bytes: &Bytes) -> Result<Subscription, DecodeE
 
 pub(crate) fn encode_assignment(partitions: &[TopicPartition]) -> Result<Bytes, EncodeError> {
     let message = ConsumerProtocolAssignment {
-        assigned_partitions: by_topic(partitions)
+        assigned_partitions: numbers_by_topic(partitions)
             .into_iter()
             .map(
                 |(topic, partitions)| consumer_protocol_assignment::TopicPartition {
@@ -91,17 +89,6 @@ pub(crate) fn decode_assignment(bytes: &Bytes) -> Result<Vec<TopicPartition>, De
     }
     assigned.sort();
     Ok(assigned)
-}
-
-fn by_topic(partitions: &[TopicPartition]) -> BTreeMap<Str, Vec<i32>> {
-    let mut topics: BTreeMap<Str, Vec<i32>> = BTreeMap::new();
-    for partition in partitions {
-        topics
-            .entry(partition.topic.clone())
-            .or_default()
-            .push(partition.partition);
-    }
-    topics
 }
 
 fn versioned<M: Message>(message: &M) -> Result<Bytes, EncodeError> {

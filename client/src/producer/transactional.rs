@@ -28,7 +28,7 @@ use crate::{
     coordinator::{Coordinator, GroupError},
     error::{BrokerError, RequestError},
     sync::lock,
-    types::TopicPartition,
+    types::{TopicPartition, by_topic},
 };
 
 /// The last versions that keep the epoch, and in which a producer adds its partitions itself.
@@ -438,19 +438,15 @@ fn first_error(mut codes: impl Iterator<Item = i16>) -> i16 {
 fn commit_topics(
     offsets: &BTreeMap<TopicPartition, OffsetAndMetadata>,
 ) -> Vec<TxnOffsetCommitRequestTopic> {
-    let mut topics = BTreeMap::<_, Vec<_>>::new();
-    for (partition, commit) in offsets {
-        topics
-            .entry(partition.topic.clone())
-            .or_default()
-            .push(TxnOffsetCommitRequestPartition {
-                partition_index: partition.partition,
-                committed_offset: commit.offset,
-                committed_leader_epoch: commit.leader_epoch.unwrap_or(-1),
-                committed_metadata: Some(commit.metadata.as_str().into()),
-                ..Default::default()
-            });
-    }
+    let topics = by_topic(offsets, |partition, commit| {
+        TxnOffsetCommitRequestPartition {
+            partition_index: partition.partition,
+            committed_offset: commit.offset,
+            committed_leader_epoch: commit.leader_epoch.unwrap_or(-1),
+            committed_metadata: Some(commit.metadata.as_str().into()),
+            ..Default::default()
+        }
+    });
     let topic = |(name, partitions)| TxnOffsetCommitRequestTopic {
         name,
         partitions,

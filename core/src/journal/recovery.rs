@@ -161,9 +161,6 @@ pub(super) fn remove(tokens: &[Token]) -> impl Iterator<Item = FileOp> {
 /// The highest recovery point that holds without the journal: the last segment's base offset.
 #[must_use]
 pub fn unjournaled_end(files: &[Listed]) -> i64 {
-    let base = |file: &Listed| match FileName::parse(&file.name)? {
-        (FileName::Log(base), None) => Some(base),
-        _ => None,
-    };
+    let base = |file: &Listed| FileName::segment_base(&file.name);
     files.iter().filter_map(base).max().unwrap_or(0)
 }

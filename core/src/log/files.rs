@@ -100,6 +100,16 @@ impl FileName {
         Some((file, suffix))
     }
 
+    /// The base offset, if `name` is a segment's `.log` file without a suffix.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn segment_base(name: &str) -> Option<i64> {
+        match Self::parse(name)? {
+            (Self::Log(base), None) => Some(base),
+            _ => None,
+        }
+    }
+
     /// The file name with `suffix` appended.
     #[must_use]
     pub fn with_suffix(self, suffix: FileSuffix) -> String {

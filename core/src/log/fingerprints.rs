@@ -120,10 +120,7 @@ impl Fingerprints {
     pub fn rebuildable(mut self, files: &[Listed]) -> Self {
         let bases = files
             .iter()
-            .filter_map(|it| match FileName::parse(&it.name)? {
-                (FileName::Log(base), None) => Some(base),
-                _ => None,
-            });
+            .filter_map(|it| FileName::segment_base(&it.name));
         let first = bases.min().unwrap_or(i64::MAX);
         self.entries.retain(|it| it.offset > first);
         self

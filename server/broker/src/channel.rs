@@ -3,12 +3,12 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use ottla_client::Peer;
-use ottla_io::Io;
+use ottla_io::{Io, lock};
 use ottla_wire::ApiRequest;
 use tokio::sync::oneshot;
 
@@ -68,9 +68,7 @@ impl<I: Io, E: Entry> Channel<I, E> {
     }
 
     fn destinations(&self) -> MutexGuard<'_, BTreeMap<i32, Destination<I, E>>> {
-        self.destinations
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.destinations)
     }
 
     /// Sends an entry once.

@@ -8,9 +8,10 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
+use ottla_io::lock;
 use ottla_wire::{ErrorCode, Str, messages::incremental_alter_configs_request::AlterableConfig};
 use tracing::warn;
 
@@ -133,10 +134,7 @@ impl Loggers {
     }
 
     fn lock(&self) -> MutexGuard<'_, Levels> {
-        self.inner
-            .levels
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner.levels)
     }
 }
 

@@ -33,14 +33,14 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
     path::PathBuf,
     process::ExitCode,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use clap::Args;
 use ottla::config::LogFormat;
 use ottla_client::admin::NewTopic;
-use ottla_io::{Clock, Random, Spawn, real::RealIo};
+use ottla_io::{Clock, Random, Spawn, lock, real::RealIo};
 use ottla_tools::{
     logging,
     tool::{self, Failure},
@@ -106,10 +106,6 @@ pub struct DevArgs {
     /// Print the addresses as one line of JSON when the cluster is ready.
     #[arg(long)]
     json: bool,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn parse_overrides(overrides: &[String]) -> Result<Config, Failure> {

@@ -1,9 +1,9 @@
 //! Formats the broker's log lines, as text or as JSON.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 
 use ottla::config::LogFormat;
-use ottla_client::text::{allows_color, escape, needs_escape};
+use ottla_client::text::{allows_color, escape};
 use serde_json::{Map, Value};
 use tracing::{
     Event, Subscriber,
@@ -19,6 +19,8 @@ use tracing_subscriber::{
     },
     registry::LookupSpan,
 };
+
+use crate::tool::escape_json;
 
 /// The layer that writes events to standard error.
 pub(super) fn layer<S>(format: LogFormat) -> Box<dyn Layer<S> + Send + Sync>
@@ -74,21 +76,8 @@ where
         let rest = format!(
             r#"","level":"{level}","target":{target},"message":{message},"fields":{fields}}}"#
         );
-        writeln!(to, "{}", escape_json(&rest))
+        writeln!(to, "{}", escape_json(rest))
     }
-}
-
-/// JSON requires escapes only below U+0020. This also escapes the other characters that control a
-/// terminal, which can only occur within strings.
-fn escape_json(json: &str) -> String {
-    let mut escaped = String::with_capacity(json.len());
-    for character in json.chars() {
-        match needs_escape(character) {
-            true => _ = write!(escaped, "\\u{:04x}", u32::from(character)),
-            false => escaped.push(character),
-        }
-    }
-    escaped
 }
 
 #[derive(Default)]
@@ -133,7 +122,7 @@ mod tests {
     #[test]
     fn json_has_no_control_characters_and_keeps_its_value() {
         let value = Value::from("a\n\"\x1b\x7f\u{9b}\u{202e}é");
-        let escaped = escape_json(&value.to_string());
+        let escaped = escape_json(value.to_string());
         assert_eq!(escaped, r#""a\n\"\u001b\u007f\u009b\u202eé""#);
         assert_eq!(serde_json::from_str::<Value>(&escaped).unwrap(), value);
     }

@@ -8,7 +8,7 @@ use ottla_core::config::{Entries, listeners::parse_address, properties};
 use super::{
     config_file,
     profile_store::ProfileStore,
-    tool::{self, Failure},
+    tool::{self, Failure, in_file},
 };
 
 const BOOTSTRAP_KEY: &str = "bootstrap.servers";
@@ -120,9 +120,8 @@ fn set(store: &ProfileStore, args: &SetArgs) -> Result<(), Failure> {
         false => Entries::new(),
     };
     if let Some(file) = &args.command_config {
-        let in_file = |error: String| Failure::new(format!("{}: {error}", file.display()));
-        let bytes = config_file::read(file).map_err(|error| in_file(error.to_string()))?;
-        entries.extend(properties::parse(&bytes).map_err(|error| in_file(error.to_string()))?);
+        let bytes = config_file::read(file).map_err(|error| in_file(file, error))?;
+        entries.extend(properties::parse(&bytes).map_err(|error| in_file(file, error))?);
     }
     for property in &args.property {
         // The argument may be a password, so the error does not repeat it.

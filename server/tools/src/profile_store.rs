@@ -15,7 +15,10 @@ use std::{
 use ottla_client::security::ClientProperties;
 use ottla_core::config::{Entries, properties};
 
-use super::{config_file, tool::Failure};
+use super::{
+    config_file,
+    tool::{Failure, in_file},
+};
 
 const EXTENSION: &str = ".properties";
 
@@ -28,10 +31,6 @@ const NAME_BYTES_MAX: usize = 100;
 /// The directory `ottla/profiles` in the user's configuration directory.
 pub(super) struct ProfileStore {
     dir: PathBuf,
-}
-
-fn in_file(path: &Path, error: impl std::fmt::Display) -> Failure {
-    Failure::new(format!("{}: {error}", path.display()))
 }
 
 impl ProfileStore {

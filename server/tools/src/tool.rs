@@ -58,6 +58,11 @@ impl Failure {
     }
 }
 
+/// A failure that names the file or directory.
+pub(crate) fn in_file(path: &std::path::Path, error: impl std::fmt::Display) -> Failure {
+    Failure::new(format!("{}: {error}", path.display()))
+}
+
 impl From<ConnectError> for Failure {
     fn from(error: ConnectError) -> Self {
         let failure = Self::new(error.to_string());

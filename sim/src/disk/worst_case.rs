@@ -33,10 +33,7 @@ impl SafeSegment<'_> {
 }
 
 fn base_offset(name: &str) -> Option<i64> {
-    match FileName::parse(name.ends_with(".log").then_some(name)?)? {
-        (FileName::Log(base), None) => Some(base),
-        _ => None,
-    }
+    FileName::segment_base(name.ends_with(".log").then_some(name)?)
 }
 
 impl DiskDevice {

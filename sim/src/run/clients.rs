@@ -1,12 +1,12 @@
 //! Starts the workload clients of a run, and restarts them after faults.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use futures_util::future::{BoxFuture, FutureExt};
-use ottla_io::Spawn;
+use ottla_io::{Spawn, lock};
 use tokio::sync::watch;
 
 use super::{
@@ -138,10 +138,7 @@ impl Client {
 
     /// A new number for each restart, unique among the clients with this role.
     fn next_incarnation(&self) -> u32 {
-        let mut incarnations = self
-            .incarnations
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut incarnations = lock(&self.incarnations);
         *incarnations += 1;
         self.index * 1000 + *incarnations
     }

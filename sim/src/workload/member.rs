@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -17,7 +17,7 @@ use ottla_client::{
         ConsumerRecord, RebalanceListener,
     },
 };
-use ottla_io::Clock;
+use ottla_io::{Clock, lock};
 use tokio::sync::watch;
 
 use super::{
@@ -543,10 +543,6 @@ impl RebalanceListener for MemberRecorder {
             .newly_assigned
             .extend(partitions.iter().cloned());
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -1,12 +1,9 @@
 //! Tracks automatic topic creations, so that concurrent requests create a topic only once.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use ottla_core::{limits::TOPICS_IN_CREATION_MAX, time::Instant};
+use ottla_io::lock;
 use ottla_wire::{Str, messages::create_topics_request::CreatableTopic};
 use tokio::sync::watch;
 
@@ -32,10 +29,7 @@ impl AutoTopicCreation {
         topics: Vec<CreatableTopic>,
         completion: &Completion,
     ) -> (Vec<CreatableTopic>, Vec<Completion>) {
-        let mut all = self
-            .in_flight
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.in_flight);
         all.retain(|_, completion| completion.has_changed().is_ok());
         let (mut new, mut waits) = (Vec::new(), Vec::new());
         for topic in topics {
@@ -54,8 +48,7 @@ impl AutoTopicCreation {
 
     /// Whether to warn now that the offsets topic cannot be created.
     pub(crate) fn admit_warning(&self, now: Instant) -> bool {
-        let next = self.next_warning.lock();
-        let mut next = next.unwrap_or_else(PoisonError::into_inner);
+        let mut next = lock(&self.next_warning);
         let is_due = now >= *next;
         if is_due {
             *next = now.after(WARNING_INTERVAL);

@@ -17,7 +17,7 @@ use ottla_core::{
     time::{Instant, Now},
     transaction::delayed::EPOCHS_TO_RETURN,
 };
-use ottla_io::Io;
+use ottla_io::{Io, clock::wait_for_timer};
 use ottla_wire::{ErrorCode, Uuid};
 use tokio::sync::{
     Notify,
@@ -482,16 +482,9 @@ impl<I: Io, H: Host> Shared<I, H> {
                         return ended;
                     }
                 }
-                () = self.until(wake_at) => self.step(Input::Timer),
+                () = wait_for_timer(&self.io, wake_at) => self.step(Input::Timer),
                 () = self.changed.notified() => {}
             }
-        }
-    }
-
-    async fn until(&self, wake_at: Option<Instant>) {
-        match wake_at {
-            Some(at) => self.io.sleep_until(at).await,
-            None => std::future::pending().await,
         }
     }
 

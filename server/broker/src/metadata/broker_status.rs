@@ -2,7 +2,7 @@
 //! request handlers read them.
 
 use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError,
+    Arc, Mutex, MutexGuard,
     atomic::{AtomicU64, Ordering},
 };
 
@@ -12,6 +12,7 @@ use ottla_core::{
     metadata::MetadataImage,
     time::Instant,
 };
+use ottla_io::lock;
 use ottla_wire::Uuid;
 use tokio::sync::{Notify, watch};
 
@@ -128,8 +129,6 @@ impl BrokerStatus {
     }
 
     fn incarnations(&self) -> MutexGuard<'_, Incarnations> {
-        self.incarnations
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.incarnations)
     }
 }

@@ -13,6 +13,7 @@ use ottla_core::{
     limits::METADATA_DELTAS_WAITING_MAX,
     metadata::{ConfigResource, MetadataDelta, MetadataImage},
 };
+use ottla_io::lock;
 use ottla_wire::Str;
 use tokio::sync::{broadcast, watch};
 
@@ -222,9 +223,7 @@ impl MetadataCache {
     }
 
     pub(super) fn logged_credentials(&self) -> MutexGuard<'_, Option<LoggedCredentials>> {
-        self.logged_credentials
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.logged_credentials)
     }
 
     /// Whether the cluster has any client quota. Without one, requests skip all measuring.
@@ -246,8 +245,6 @@ impl MetadataCache {
     }
 
     fn listeners(&self) -> MutexGuard<'_, Vec<MetadataListener>> {
-        self.listeners
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.listeners)
     }
 }

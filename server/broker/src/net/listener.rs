@@ -6,7 +6,7 @@ use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -14,7 +14,7 @@ use std::{
 
 use futures_util::FutureExt as _;
 use ottla_core::{config::connections::PerIpLimits, marks, replication::Throttle, time::Instant};
-use ottla_io::{Io, Listener, Net, Stream};
+use ottla_io::{Io, Listener, Net, Stream, lock};
 use tokio::{
     io::AsyncWriteExt as _,
     sync::{mpsc, watch},
@@ -367,10 +367,7 @@ impl<I: Io> Shared<I> {
             .cache
             .with_broker_layers(|_, layers| connections_per_second(layers));
         let wait = {
-            let mut creation_throttle = self
-                .creation_throttle
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut creation_throttle = lock(&self.creation_throttle);
             let wait = creation_throttle.wait(io.now().monotonic, rate);
             creation_throttle.moved(1);
             wait.saturating_sub(CREATION_BURST)
@@ -403,7 +400,7 @@ impl<I: Io> Shared<I> {
             .with_broker_layers(|_, layers| PerIpLimits::new(layers));
         let max = self.hosts.limit(&self.broker.io, &limits, ip).await;
         {
-            let mut per_ip = self.per_ip.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut per_ip = lock(&self.per_ip);
             let count = per_ip.entry(ip).or_default();
             if *count < max {
                 *count += 1;
@@ -473,11 +470,7 @@ impl<I: Io> Shared<I> {
 impl<I: Io> Drop for ConnectionGuard<I> {
     fn drop(&mut self) {
         self.shared.broker.metrics.connections.open.dec();
-        let mut per_ip = self
-            .shared
-            .per_ip
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut per_ip = lock(&self.shared.per_ip);
         if let Some(ip) = self.ip
             && let Some(count) = per_ip.get_mut(&ip)
         {

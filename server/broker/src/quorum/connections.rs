@@ -1,9 +1,9 @@
 //! The addresses of the controllers, and the connections and requests to them.
 
-use std::{sync::PoisonError, time::Duration};
+use std::time::Duration;
 
 use ottla_client::{Peer, RequestError};
-use ottla_io::Io;
+use ottla_io::{Io, lock};
 use ottla_wire::{
     ApiRequest, Str,
     messages::{ApiKey, ApiVersionsRequest},
@@ -63,11 +63,7 @@ impl<I: Io> Quorum<I> {
     }
 
     pub(super) fn peer_at(&self, address: (String, u16)) -> Connections<I> {
-        let mut peers = self
-            .shared
-            .peers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut peers = lock(&self.shared.peers);
         let known = peers.entry(address);
         let known = known.or_insert_with_key(|address| [(); 3].map(|()| self.open(address)));
         known.clone()

@@ -5,7 +5,7 @@ use std::{io::ErrorKind, pin::pin, time::Duration};
 use futures_util::future::{Either, select};
 use ottla_client::Peer;
 use ottla_core::quorum::{ElectionState, Input, Output, ReplicaKey, Request};
-use ottla_io::Io;
+use ottla_io::{Io, clock::wait_for_timer};
 use ottla_wire::ErrorCode;
 
 use super::{Leader, Quorum, QuorumState, metadata_partition, wire};
@@ -38,13 +38,7 @@ pub(super) async fn run<I: Io>(quorum: Quorum<I>) {
         if quorum.state().is_stopped {
             return;
         }
-        let due = quorum.next_timer();
-        let timer = async {
-            match due {
-                Some(due) => io.sleep_until(due).await,
-                None => std::future::pending().await,
-            }
-        };
+        let timer = wait_for_timer(&io, quorum.next_timer());
         let is_due = {
             let wakeup = pin!(quorum.shared.wakeup.notified());
             matches!(select(wakeup, pin!(timer)).await, Either::Right(_))

@@ -43,7 +43,7 @@ mod wire;
 use std::{
     collections::{BTreeMap, VecDeque},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock},
     time::Duration,
 };
 
@@ -57,7 +57,7 @@ use ottla_core::{
     },
     time::{Instant, Now},
 };
-use ottla_io::{Disk, Io};
+use ottla_io::{Disk, Io, lock};
 use ottla_wire::{
     Str, messages::fetch_response::LeaderIdAndEpoch, raft::VotersRecord, records::ControlRecord,
 };
@@ -546,9 +546,6 @@ impl<I: Io> Quorum<I> {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.shared
-            .state
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.shared.state)
     }
 }

@@ -6,7 +6,7 @@ use std::{
     io,
     pin::pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Mutex, MutexGuard, Weak,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -26,7 +26,7 @@ use ottla_core::{
     },
     partition::{Answer, CleanerInput, Input, SwapOutcome, TopicPartition},
 };
-use ottla_io::{Disk, File, Io, OpenMode};
+use ottla_io::{Disk, File, Io, OpenMode, lock};
 use ottla_wire::records::streaming::StreamingCodecs;
 use tokio::sync::Notify;
 
@@ -49,9 +49,7 @@ pub(super) struct Cleaner {
 
 impl Cleaner {
     fn scheduler(&self) -> MutexGuard<'_, Scheduler> {
-        self.scheduler
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.scheduler)
     }
 }
 

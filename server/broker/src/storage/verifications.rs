@@ -1,8 +1,9 @@
 //! The queue of transactional writes that wait for their coordinator's confirmation.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use ottla_core::partition::{Claim, TopicPartition, Verification, VerificationError};
+use ottla_io::lock;
 use tokio::sync::mpsc;
 
 type Verdict = Result<(), VerificationError>;
@@ -53,9 +54,6 @@ impl Verifications {
 
     /// Only the first caller gets the jobs.
     pub(crate) fn take_receiver(&self) -> Option<mpsc::UnboundedReceiver<VerificationJob>> {
-        self.receiver
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take()
+        lock(&self.receiver).take()
     }
 }

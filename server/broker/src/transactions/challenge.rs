@@ -4,7 +4,7 @@
 //! Each decision is made under the lock of the partition or coordinator that then gets the request.
 //! Otherwise a transaction could end between the two, and the next one start.
 
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use ottla_core::{
@@ -216,8 +216,5 @@ fn arrival<I: Io>(broker: &Broker<I>, context: &RequestContext) -> Arrival {
 }
 
 fn lock<I: Io>(broker: &Broker<I>) -> MutexGuard<'_, Challenges> {
-    broker
-        .transaction_challenges
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
+    ottla_io::lock(&broker.transaction_challenges)
 }

@@ -134,7 +134,7 @@ impl Dump<'_> {
             };
         }
         let segments = dir.files.iter();
-        let segments = segments.filter_map(|name| Some((name, files::segment_base(name)?)));
+        let segments = segments.filter_map(|name| Some((name, FileName::segment_base(name)?)));
         let segments: Vec<_> = segments.collect();
         let after = segments.partition_point(|(_, base)| *base <= self.args.offset);
         for (name, base) in &segments[after.saturating_sub(1)..] {

@@ -20,14 +20,10 @@ use ottla_core::{
     log::{FileName, Listed},
 };
 
-use crate::tool::{self, Failure};
+use crate::tool::{self, Failure, in_file};
 
 /// Positions in a segment are 32-bit, so no valid file is larger. This bounds a copy in memory.
 const FILE_BYTES_MAX: u64 = i32::MAX as u64;
-
-pub(super) fn in_file(path: &Path, error: impl std::fmt::Display) -> Failure {
-    Failure::new(format!("{}: {error}", path.display()))
-}
 
 /// What a path on the command line selects.
 pub(super) struct Selection {
@@ -253,14 +249,6 @@ impl Segment {
     }
 }
 
-/// The base offset of a segment, from its file name.
-pub(super) fn segment_base(name: &str) -> Option<i64> {
-    match FileName::parse(name)? {
-        (FileName::Log(base), None) => Some(base),
-        _ => None,
-    }
-}
-
 /// Whether a file is a snapshot of the metadata log, which also consists of batches.
 pub(super) fn is_metadata_snapshot(name: &str) -> bool {
     name.ends_with(".checkpoint")
@@ -274,7 +262,7 @@ impl PartitionDir<'_> {
     /// Reads a file of batches, and applies the journal's writes to a copy if they differ.
     pub(super) fn segment(&self, name: &str) -> io::Result<Segment> {
         let file = self.read(name)?;
-        let replays = segment_base(name).and_then(|base| self.replays.get(&base));
+        let replays = FileName::segment_base(name).and_then(|base| self.replays.get(&base));
         let (mut copy, mut from_journal): (Option<Vec<u8>>, _) = (None, Vec::new());
         for replay in replays.into_iter().flatten() {
             let mut end = replay.position as usize;

@@ -183,7 +183,7 @@ impl<'a> Check<'a> {
         let first = dir
             .files
             .iter()
-            .find_map(|it| files::segment_base(it))
+            .find_map(|it| FileName::segment_base(it))
             .unwrap_or(0);
         if log_start.max(first) != checkpointed.max(first) {
             let level = if state.was_stopped_cleanly {
@@ -234,7 +234,7 @@ impl<'a> Check<'a> {
             && FileName::parse(name).is_none_or(|(_, suffix)| suffix.is_some())
             && !files::is_metadata_snapshot(name)
         {
-            return Err(files::in_file(
+            return Err(tool::in_file(
                 &dir.path.join(name),
                 "not a file of a partition's log",
             ));
@@ -249,7 +249,7 @@ impl<'a> Check<'a> {
         let last = dir
             .files
             .iter()
-            .filter_map(|it| files::segment_base(it))
+            .filter_map(|it| FileName::segment_base(it))
             .max();
         for mut group in self.files_by_segment(only).into_values() {
             // The log comes first, because the indexes are compared with it.
@@ -292,7 +292,7 @@ impl<'a> Check<'a> {
             .dir
             .files
             .iter()
-            .find_map(|it| files::segment_base(it))
+            .find_map(|it| FileName::segment_base(it))
             .unwrap_or(0);
         let deleted_below = self
             .history

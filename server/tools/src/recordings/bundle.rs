@@ -30,7 +30,7 @@ use super::{
     sources::{self, NodeArgs},
 };
 use crate::{
-    tool::{self, Failure},
+    tool::{self, Failure, in_file},
     units,
 };
 
@@ -107,7 +107,7 @@ fn bundle(args: &BundleArgs) -> Result<(), Failure> {
     let name = format!("ottla-bundle-{node}-{}", now.strftime("%Y%m%dT%H%M%SZ"));
     let path = args.output.clone();
     let path = path.unwrap_or_else(|| format!("{name}.tar.gz").into());
-    let failed = |error| Failure::new(format!("{}: {error}", path.display()));
+    let failed = |error| in_file(&path, error);
     let mut options = OpenOptions::new();
     let file = options.write(true).create_new(true).mode(0o600).open(&path);
     if let Err(error) = write_archive(file.map_err(failed)?, &name, now, &parts) {
@@ -123,8 +123,7 @@ fn bundle(args: &BundleArgs) -> Result<(), Failure> {
 fn collect(args: &BundleArgs, config: &BrokerConfig) -> Result<Vec<Part>, Failure> {
     let mut texts = vec![("metrics.txt".to_owned(), metrics(config))];
     for (number, path) in (1..).zip(&args.logs) {
-        let log =
-            read_end(path).map_err(|error| Failure::new(format!("{}: {error}", path.display())))?;
+        let log = read_end(path).map_err(|error| in_file(path, error))?;
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         texts.push((format!("logs/{number}-{name}"), Ok(log)));
     }

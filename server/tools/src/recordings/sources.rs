@@ -16,7 +16,10 @@ use flate2::bufread::GzDecoder;
 use ottla::config::BrokerConfig;
 use ottla_core::{limits::RECORDER_BYTES_MAX, recorder::FILE_NAME};
 
-use crate::{config_file, tool::Failure};
+use crate::{
+    config_file,
+    tool::{Failure, in_file},
+};
 
 /// The properties file of the shipped systemd unit and container image.
 const INSTALLED_PROPERTIES: &str = "/etc/ottla/server.properties";
@@ -86,7 +89,7 @@ impl Sources {
 /// Reads a recording, or the one in a bundle.
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     try_read(path).map_err(|error| {
-        let failure = Failure::new(format!("{}: {error}", path.display()));
+        let failure = in_file(path, &error);
         match error.kind() {
             ErrorKind::NotFound => failure.hint(
                 "name a recording, a bundle, or the node's metadata log directory or properties \

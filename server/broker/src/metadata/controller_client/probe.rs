@@ -8,7 +8,7 @@ use std::{
     collections::BTreeSet,
     io::ErrorKind,
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
@@ -17,7 +17,7 @@ use ottla_core::{
     limits::{PROBE_DELAY, REPLICA_RESPONSE_TIMEOUT},
     metadata::Endpoint,
 };
-use ottla_io::{Io, Net};
+use ottla_io::{Io, Net, lock};
 use tokio::io::AsyncReadExt;
 
 use super::{ControllerClient, ControllerEvent};
@@ -29,10 +29,6 @@ const REACH_BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// This node's [`Reachability`], shared with its probe tasks.
 #[derive(Default)]
 pub(super) struct Probes(Arc<Mutex<Reachability>>);
-
-fn lock(reachability: &Mutex<Reachability>) -> MutexGuard<'_, Reachability> {
-    reachability.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 impl<I: Io> ControllerClient<I> {
     /// On a controller node, starts to connect to each of these brokers that is newly unfenced.

@@ -27,7 +27,7 @@ use ottla_core::{
     recorder::ControllerInput,
     time::{Instant, Now},
 };
-use ottla_io::Io;
+use ottla_io::{Io, clock::wait_for_timer};
 use ottla_wire::{metadata::MetadataRecord, raft::VotersRecord};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -291,12 +291,7 @@ impl<I: Io> Driver<I> {
     /// Completes at `at`; never if it is `None`.
     fn sleep_until(&self, at: Option<Instant>) -> impl Future<Output = ()> + Send + use<I> {
         let io = self.io.clone();
-        async move {
-            match at {
-                Some(at) => io.sleep_until(at).await,
-                None => std::future::pending().await,
-            }
-        }
+        async move { wait_for_timer(&io, at).await }
     }
 
     /// Rejects a request and yields leadership: another controller may have more disk space.

@@ -13,7 +13,7 @@ mod tasks;
 mod upload;
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -23,7 +23,7 @@ use ottla_core::{
     replication::Throttle,
 };
 use ottla_io::{
-    Io,
+    Io, lock,
     objects::{Location, ObjectStore},
 };
 use tokio::sync::{Notify, watch};
@@ -84,10 +84,6 @@ pub(crate) struct Remote<I: Io> {
     fetch_throttle: Mutex<Throttle>,
     /// Signals that a partition may need a task, or that a client waits for one.
     pub(crate) wakeup: Notify,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl<I: Io> Remote<I> {
