@@ -12,6 +12,7 @@
 //! | no complete one has reported, and as many as `min.insync.replicas` have no usable log | no leader |
 //! | one has a record since the last unclean election | logs that end before it are ignored |
 //! | one has a record of the last leader's epoch | logs that end before that epoch are passed over |
+//! | one has a record since the ISR last grew from its leader alone | earlier records that differ from its own are uncommitted |
 //! | one may have other records where others have deleted or tiered theirs | it is passed over; no leader if it can have later committed ones |
 //! | some logs have every record that can be committed | the most complete of those |
 //! | two logs diverge, and both sides can be committed | no leader |
@@ -48,6 +49,9 @@ pub(super) struct Candidate<'a> {
     pub(super) is_last_leader: bool,
     /// Its last record is of the last leader's epoch, so no later leader has truncated it.
     pub(super) has_last_epoch: bool,
+    /// Its last record is of the partition's settled epoch or a later one. All leaders since then
+    /// have had its records of earlier epochs, and no others.
+    pub(super) is_settled: bool,
     /// It has not been in the ISR in a later leader epoch than this.
     pub(super) last_isr_epoch: i32,
     pub(super) is_electable: bool,
@@ -148,7 +152,11 @@ fn can_be_committed(log: &LogSummary, offset: i64, logs: &[Reported<'_>], copies
         // Both sides are committed only after an unclean election, which gave up the older one.
         return !committed_rivals.any(|it| it.is_ahead_of(log));
     }
-    if committed_rivals.next().is_some() {
+    let mut settled = logs.iter().filter(|it| it.0.is_settled).map(|it| it.1);
+    let is_settled = settled.clone().any(|it| it == log);
+    if committed_rivals.next().is_some()
+        || !is_settled && settled.any(|it| is_reached(it.conflict_with(log)))
+    {
         return false;
     }
     // The leader of a rival's last epoch lacked the record. Only a later one can have committed it.

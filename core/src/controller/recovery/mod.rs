@@ -154,11 +154,16 @@ impl Elector<'_> {
             // Without ELR, the last leader stays in the ISR.
             let is_last_leader = partition.last_known_elr.contains(&id) || partition.is_in_sync(id);
             let knowledge = self.knowledge(id, key, partition, is_lost);
-            let last_epoch = Some(partition.leader_epoch - 1);
+            let last_epoch = match knowledge {
+                Knowledge::Log(log) => log.last_epoch(),
+                _ => None,
+            };
+            let settled_epoch = past.and_then(|it| it.settled_epoch);
             Candidate {
                 id,
                 knowledge,
-                has_last_epoch: matches!(knowledge, Knowledge::Log(log) if log.last_epoch() == last_epoch),
+                has_last_epoch: last_epoch == Some(partition.leader_epoch - 1),
+                is_settled: settled_epoch.is_some() && last_epoch >= settled_epoch,
                 was_complete: is_last_leader || complete.is_some_and(|it| it.contains(&id)),
                 is_last_leader,
                 last_isr_epoch: past

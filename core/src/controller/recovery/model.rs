@@ -24,6 +24,7 @@ struct Cluster {
     keeps_epoch: bool,
     leader: usize,
     epoch: i32,
+    settled_epoch: Option<i32>,
     committed: Vec<i32>,
     /// The records that were committed by two replicas or more.
     replicated: Vec<i32>,
@@ -40,7 +41,12 @@ impl Cluster {
         match step {
             0 | 1 => self.disks[self.leader].0.push(self.epoch),
             2 => self.disks[id].0 = records,
-            3 => (self.disks[id].0, self.left[id], self.is_stale[id]) = (records, None, false),
+            3 => {
+                if !is_in_sync && self.isr().count() == 1 {
+                    self.settled_epoch = Some(self.epoch);
+                }
+                (self.disks[id].0, self.left[id], self.is_stale[id]) = (records, None, false);
+            }
             4 if !is_leader && is_in_sync => {
                 (self.left[id], self.is_eligible[id]) = (Some(self.epoch), true);
             }
@@ -111,6 +117,10 @@ impl Cluster {
             was_complete: id == self.leader || memory > 1 && !self.is_stale[id],
             is_last_leader: id == self.leader,
             has_last_epoch: logs[id].last_epoch() == Some(self.epoch),
+            is_settled: memory > 0
+                && self
+                    .settled_epoch
+                    .is_some_and(|it| logs[id].last_epoch() >= Some(it)),
             last_isr_epoch: self.left[id].filter(|_| memory > 0).unwrap_or(self.epoch),
             is_electable: true,
         });

@@ -40,6 +40,7 @@ fn winner_after(
         was_complete: id < complete,
         is_last_leader: id == 0,
         has_last_epoch: false,
+        is_settled: false,
         last_isr_epoch: i32::MAX,
         is_electable: true,
     };
@@ -112,6 +113,7 @@ fn unclean_election_takes_a_log_with_a_gap_only_if_no_other_has_those_records() 
             was_complete: false,
             is_last_leader: false,
             has_last_epoch: false,
+            is_settled: false,
             last_isr_epoch: i32::MAX,
             is_electable: true,
         });
@@ -141,6 +143,26 @@ fn tail_of_a_leader_that_left_the_isr_gives_way_to_later_records() {
             was_complete: true,
             is_last_leader: id == 2,
             has_last_epoch: false,
+            is_settled: false,
+            last_isr_epoch,
+            is_electable: true,
+        });
+        assert_eq!(choose(&candidates, 2, None), expected);
+    }
+}
+
+#[test]
+fn restored_tail_gives_way_to_the_epoch_in_which_its_replica_rejoined_the_isr() {
+    let (restored, stale, current) = (log(&[0]), log(&[]), log(&[3, 3]));
+    for (is_known, expected) in [(true, Some(2)), (false, None)] {
+        let replicas = [(0, &restored, 5), (1, &stale, 0), (2, &current, 4)];
+        let candidates = replicas.map(|(id, log, last_isr_epoch)| Candidate {
+            id,
+            knowledge: Knowledge::Log(log),
+            was_complete: id != 1,
+            is_last_leader: id == 0,
+            has_last_epoch: false,
+            is_settled: is_known && id == 2,
             last_isr_epoch,
             is_electable: true,
         });
