@@ -18,7 +18,7 @@ pub(super) struct Past {
     departures: BTreeMap<i32, i32>,
     /// [`PartitionImage::unclean_epoch`], which recordings omit.
     pub(super) unclean_epoch: Option<i32>,
-    /// The last epoch in which the ISR grew again from its leader alone. A follower joins only after
+    /// The last epoch in which the ISR grew from its leader alone. A follower joins only after
     /// it has reached the start of the epoch, so all leaders since agree on the earlier records.
     pub(super) settled_epoch: Option<i32>,
 }
