@@ -121,7 +121,7 @@ impl LogSummary {
             .or((self.end < other.end).then_some(self.end))
     }
 
-    /// Raft's up-to-date rule. A log whose records are all deleted has only its end offset.
+    /// Raft's up-to-date rule. A log that was truncated to its start has only its end offset.
     pub(super) fn is_ahead_of(&self, other: &Self) -> bool {
         match (self.last_epoch(), other.last_epoch()) {
             (Some(own), Some(theirs)) => (own, self.end) > (theirs, other.end),

@@ -14,7 +14,7 @@ fn log(records: &[i32]) -> LogSummary {
     }
 }
 
-/// The same after a restart, with the records below `start` deleted.
+/// The same without the records below `start`, and without their epochs.
 pub(super) fn log_from(records: &[i32], start: usize) -> LogSummary {
     let mut summary = log(&records[start..]);
     let start = start as i64;
@@ -199,6 +199,21 @@ fn truncated_tail_does_not_replace_records_that_only_the_remote_log_has() {
     assert_eq!(
         winner(&[Log(&older), Log(&current), Log(&current)], 3, 2),
         Some(1)
+    );
+}
+
+#[test]
+fn epoch_of_an_emptied_log_shows_that_the_others_continue_it() {
+    use Knowledge::*;
+    let (current, mut emptied) = (log(&[0, 1, 1]), log_from(&[0, 1], 2));
+    assert_eq!(
+        winner(&[Log(&current), Log(&current), Log(&emptied)], 1, 1),
+        None
+    );
+    emptied.epochs.push((1, 2));
+    assert_eq!(
+        winner(&[Log(&current), Log(&current), Log(&emptied)], 1, 1),
+        Some(0)
     );
 }
 

@@ -286,6 +286,14 @@ impl Recovery {
         }
     }
 
+    /// Drops the epochs outside the log, and returns whether there were any. A log whose records
+    /// are all deleted keeps its epoch: unclean recovery has nothing else to compare it by.
+    fn trim_epochs(&mut self, log_start: i64, log_end: i64) -> bool {
+        let is_emptied = log_start == log_end && log_end > 0 && self.first_epoch_start == log_end;
+        let end = log_end.saturating_add(is_emptied.into());
+        self.epochs.truncate_from_end(end) | self.epochs.truncate_from_start(log_start)
+    }
+
     fn assign_epoch_of(&mut self, header: &BatchHeader) {
         let epoch = header.partition_leader_epoch;
         // Legacy messages have no leader epoch.
@@ -532,8 +540,7 @@ impl Recovery {
         }
         let committed = has_markers(&producers, &segments).then_some(self.high_watermark);
         let snapshots = self.prune_snapshots(&segments, (pass.from, log_end), committed, out);
-        let mut epochs = core::mem::take(&mut self.epochs);
-        let cut_epochs = epochs.truncate_from_end(log_end) | epochs.truncate_from_start(log_start);
+        let cut_epochs = self.trim_epochs(log_start, log_end);
         let sealed_bytes = segments.iter().rev().skip(1).map(Segment::size).sum();
         let unclean_segment = segments
             .back()
@@ -545,7 +552,7 @@ impl Recovery {
             log_start,
             log_end,
             written: log_end,
-            epochs,
+            epochs: core::mem::take(&mut self.epochs),
             producers,
             snapshots,
             undo: VecDeque::new(),

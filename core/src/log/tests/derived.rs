@@ -264,3 +264,25 @@ fn epochs_that_were_trimmed_before_a_crash_cover_the_whole_log_again() {
         assert_eq!((log.log_start(), log.epochs()), (0, &epochs), "{start}");
     }
 }
+
+#[test]
+fn log_whose_records_are_all_deleted_keeps_its_epoch_across_restarts() {
+    let mut fixture = topic(0, 31);
+    let last = fixture.log.epochs().epoch_for_offset(30).unwrap();
+    fixture
+        .log
+        .advance_log_start(31, 31, &mut fixture.pending)
+        .unwrap();
+    fixture.write();
+    for clean in [false, true, false] {
+        let log = fixture.recover(31, 31, clean).unwrap().log;
+        let entries = log.epochs().entries().iter();
+        assert!(
+            entries
+                .map(|it| (it.epoch, it.start_offset))
+                .eq([(last, 31)]),
+            "{:?}",
+            log.epochs()
+        );
+    }
+}
