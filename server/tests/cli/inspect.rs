@@ -148,6 +148,9 @@ fn records_that_only_the_journal_has_are_read_without_changing_a_file() {
         .unwrap()
         .set_len(positions[3].as_u64().unwrap() + 20)
         .unwrap();
+    // The node may have checkpointed that write before the kill. The power loss comes earlier.
+    let recovery_points = node.dir.path().join("recovery-point-offset-checkpoint");
+    fs::write(recovery_points, "0\n1\nt 0 3\n").unwrap();
 
     let before = contents(node.dir.path());
     assert_eq!(dumped(&node, "", "value"), ["a", "b", "c", "d"]);
