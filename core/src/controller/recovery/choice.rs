@@ -49,9 +49,9 @@ pub(super) struct Candidate<'a> {
     pub(super) is_last_leader: bool,
     /// Its last record is of the last leader's epoch, so no later leader has truncated it.
     pub(super) has_last_epoch: bool,
-    /// Its last record is of the partition's settled epoch or a later one. All leaders since then
+    /// Its last record is of the partition's rejoin epoch or a later one. All leaders since then
     /// have had its records of earlier epochs, and no others.
-    pub(super) is_settled: bool,
+    pub(super) has_rejoin_epoch: bool,
     /// It has not been in the ISR in a later leader epoch than this.
     pub(super) last_isr_epoch: i32,
     pub(super) is_electable: bool,
@@ -152,10 +152,13 @@ fn can_be_committed(log: &LogSummary, offset: i64, logs: &[Reported<'_>], copies
         // Both sides are committed only after an unclean election, which gave up the older one.
         return !committed_rivals.any(|it| it.is_ahead_of(log));
     }
-    let mut settled = logs.iter().filter(|it| it.0.is_settled).map(|it| it.1);
-    let is_settled = settled.clone().any(|it| it == log);
+    let mut rejoined = logs
+        .iter()
+        .filter(|it| it.0.has_rejoin_epoch)
+        .map(|it| it.1);
+    let has_rejoin_epoch = rejoined.clone().any(|it| it == log);
     if committed_rivals.next().is_some()
-        || !is_settled && settled.any(|it| is_reached(it.conflict_with(log)))
+        || !has_rejoin_epoch && rejoined.any(|it| is_reached(it.conflict_with(log)))
     {
         return false;
     }

@@ -20,7 +20,7 @@ pub(super) struct Past {
     pub(super) unclean_epoch: Option<i32>,
     /// The last epoch in which the ISR grew from its leader alone. A follower joins only after
     /// it has reached the start of the epoch, so all leaders since agree on the earlier records.
-    pub(super) settled_epoch: Option<i32>,
+    pub(super) rejoin_epoch: Option<i32>,
 }
 
 impl Past {
@@ -38,23 +38,23 @@ impl Past {
         }
         let isr = change.isr.as_deref().unwrap_or(&before.isr);
         let replicas = change.replicas.as_deref().unwrap_or(&before.replicas);
-        self.track_settled_epoch(before, change.leader, isr);
+        self.track_rejoin_epoch(before, change.leader, isr);
         (self.departures).extend(before.isr.iter().map(|id| (*id, before.leader_epoch)));
         (self.departures).retain(|id, _| replicas.contains(id) && !isr.contains(id));
     }
 
     /// The result holds even if the record is reverted: the leader requested the expansion from a
     /// committed state, after the followers had caught up.
-    fn track_settled_epoch(&mut self, before: &PartitionImage, leader: i32, isr: &[i32]) {
+    fn track_rejoin_epoch(&mut self, before: &PartitionImage, leader: i32, isr: &[i32]) {
         let has_joined = |id| isr.contains(id);
         if leader >= 0 && !(before.leader().is_some() && before.is_in_sync(leader)) {
             // This leader can have any log.
-            self.settled_epoch = None;
+            self.rejoin_epoch = None;
         } else if *before.isr == [before.leader]
             && isr.len() > 1
             && before.eligible_leader_replicas.iter().all(has_joined)
         {
-            self.settled_epoch = Some(before.leader_epoch);
+            self.rejoin_epoch = Some(before.leader_epoch);
         }
     }
 }
@@ -106,10 +106,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn epoch_is_settled_while_every_possible_leader_has_its_start() {
+    fn rejoin_epoch_is_kept_while_every_possible_leader_has_its_start() {
         const SAME: i32 = -2;
         type Ids = &'static [i32];
-        // The leader, ISR and ELR in epoch 7; the new leader and ISR; the settled epoch, 3 before.
+        // The leader, ISR and ELR in epoch 7; the new leader and ISR; the rejoin epoch, 3 before.
         let rows: [(i32, Ids, Ids, i32, Ids, Option<i32>); 9] = [
             (1, &[1], &[], SAME, &[1, 2], Some(7)),
             (1, &[1], &[2], SAME, &[1, 2], Some(7)),
@@ -135,11 +135,11 @@ mod tests {
                 ..PartitionChangeRecord::default()
             };
             let mut past = Past {
-                settled_epoch: Some(3),
+                rejoin_epoch: Some(3),
                 ..Past::default()
             };
             past.on_change(&before, &change);
-            assert_eq!(past.settled_epoch, expected, "{before:?} {change:?}");
+            assert_eq!(past.rejoin_epoch, expected, "{before:?} {change:?}");
         }
     }
 }

@@ -158,12 +158,12 @@ impl Elector<'_> {
                 Knowledge::Log(log) => log.last_epoch(),
                 _ => None,
             };
-            let settled_epoch = past.and_then(|it| it.settled_epoch);
+            let rejoin_epoch = past.and_then(|it| it.rejoin_epoch);
             Candidate {
                 id,
                 knowledge,
                 has_last_epoch: last_epoch == Some(partition.leader_epoch - 1),
-                is_settled: settled_epoch.is_some() && last_epoch >= settled_epoch,
+                has_rejoin_epoch: rejoin_epoch.is_some() && last_epoch >= rejoin_epoch,
                 was_complete: is_last_leader || complete.is_some_and(|it| it.contains(&id)),
                 is_last_leader,
                 last_isr_epoch: past

@@ -24,7 +24,7 @@ struct Cluster {
     keeps_epoch: bool,
     leader: usize,
     epoch: i32,
-    settled_epoch: Option<i32>,
+    rejoin_epoch: Option<i32>,
     committed: Vec<i32>,
     /// The records that were committed by two replicas or more.
     replicated: Vec<i32>,
@@ -43,7 +43,7 @@ impl Cluster {
             2 => self.disks[id].0 = records,
             3 => {
                 if !is_in_sync && self.isr().count() == 1 {
-                    self.settled_epoch = Some(self.epoch);
+                    self.rejoin_epoch = Some(self.epoch);
                 }
                 (self.disks[id].0, self.left[id], self.is_stale[id]) = (records, None, false);
             }
@@ -117,9 +117,9 @@ impl Cluster {
             was_complete: id == self.leader || memory > 1 && !self.is_stale[id],
             is_last_leader: id == self.leader,
             has_last_epoch: logs[id].last_epoch() == Some(self.epoch),
-            is_settled: memory > 0
+            has_rejoin_epoch: memory > 0
                 && self
-                    .settled_epoch
+                    .rejoin_epoch
                     .is_some_and(|it| logs[id].last_epoch() >= Some(it)),
             last_isr_epoch: self.left[id].filter(|_| memory > 0).unwrap_or(self.epoch),
             is_electable: true,

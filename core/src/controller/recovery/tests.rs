@@ -40,7 +40,7 @@ fn winner_after(
         was_complete: id < complete,
         is_last_leader: id == 0,
         has_last_epoch: false,
-        is_settled: false,
+        has_rejoin_epoch: false,
         last_isr_epoch: i32::MAX,
         is_electable: true,
     };
@@ -113,7 +113,7 @@ fn unclean_election_takes_a_log_with_a_gap_only_if_no_other_has_those_records() 
             was_complete: false,
             is_last_leader: false,
             has_last_epoch: false,
-            is_settled: false,
+            has_rejoin_epoch: false,
             last_isr_epoch: i32::MAX,
             is_electable: true,
         });
@@ -143,7 +143,7 @@ fn tail_of_a_leader_that_left_the_isr_gives_way_to_later_records() {
             was_complete: true,
             is_last_leader: id == 2,
             has_last_epoch: false,
-            is_settled: false,
+            has_rejoin_epoch: false,
             last_isr_epoch,
             is_electable: true,
         });
@@ -162,7 +162,7 @@ fn restored_tail_gives_way_to_the_epoch_in_which_its_replica_rejoined_the_isr() 
             was_complete: id != 1,
             is_last_leader: id == 0,
             has_last_epoch: false,
-            is_settled: is_known && id == 2,
+            has_rejoin_epoch: is_known && id == 2,
             last_isr_epoch,
             is_electable: true,
         });
