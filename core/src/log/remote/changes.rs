@@ -9,7 +9,7 @@
 //! | `Entry` | it follows the current version, the leader epoch and the claim are current, and the cluster is no copy |
 //! | `RaiseEpoch` | the leader epoch is current |
 //! | `Forget` | the topic is deleted |
-//! | `Disk` | always. Copied files on the active controller mark the cluster as a copy, and original files on any controller remove the mark |
+//! | `Disk` | always. Copied files on the active controller mark the cluster as a copy and cancel a requested take-over. Original files on any controller remove the mark |
 
 use alloc::{collections::BTreeSet, format, string::String, vec, vec::Vec};
 
@@ -22,7 +22,7 @@ use super::{
     Entry, PartitionKey,
     claim::{Claim, Phase, Terms},
     format::words,
-    ledger::{self, CLAIM, COPIED, DISK, LOG, Ledger, PERIOD, log_key},
+    ledger::{self, CLAIM, COPIED, COPIED_DISK, DISK, LOG, Ledger, PERIOD, log_key},
 };
 
 /// The field's tag, far from the tags that Kafka assigns.
@@ -134,16 +134,21 @@ impl Ledger<'_> {
         let lines = str::from_utf8(&field.data).unwrap_or_default().lines();
         let (mut records, mut seen) = (Vec::new(), BTreeSet::new());
         for change in lines.take(CHANGES_MAX + 1).filter_map(Change::parse) {
-            if self.reveals_copy(&change, controller) {
-                return Some(vec![set(COPIED, Some(&[]))]);
+            if let Change::Disk(node, directory, identity) = change
+                && node == controller
+                && self.reveals_copy(node, &disk(directory, identity))
+            {
+                return Some(self.mark(node, &disk(directory, identity)));
             }
             if records.len() <= CHANGES_MAX
                 && self.outcome(&change).is_none()
                 && seen.insert(change.subject())
             {
                 records.extend(self.records(&change));
-                // The other changes were checked against the previous store.
-                if matches!(change, Change::Claim(claim) if !self.is_current(&claim)) {
+                // The other changes were checked against the previous mark or store.
+                if self.is_copied()
+                    || matches!(change, Change::Claim(claim) if !self.is_current(&claim))
+                {
                     break;
                 }
             }
@@ -176,8 +181,13 @@ impl Ledger<'_> {
                 (is_deleted && !self.records(change).is_empty(), is_deleted)
             }
             Change::Disk(node, directory, identity) => {
-                let is_recorded = self.disk(*node) == Some(disk(*directory, *identity));
-                (is_recorded == self.is_copied(), is_recorded)
+                let present = Some(disk(*directory, *identity));
+                let is_recorded = self.disk(*node) == present;
+                let removes_mark = is_recorded && self.is_copied();
+                (
+                    removes_mark || self.last_disk(*node) != present,
+                    is_recorded,
+                )
             }
         };
         (!is_open).then_some(is_written)
@@ -209,32 +219,58 @@ impl Ledger<'_> {
                 keys.take(CHANGES_MAX).map(|key| set(key, None)).collect()
             }
             Change::Disk(node, directory, identity) => {
-                let own = set(&format!("{DISK}{node}"), Some(&disk(*directory, *identity)));
+                let present = disk(*directory, *identity);
+                if self.is_copied() && self.disk(*node).as_ref() != Some(&present) {
+                    return vec![set(&format!("{COPIED_DISK}{node}"), Some(&present))];
+                }
+                let own = set(&format!("{DISK}{node}"), Some(&present));
                 self.unmark().chain([own]).collect()
             }
         }
     }
 
-    /// Accepts the controllers' present files, if the cluster is marked as a copy.
+    /// Marks the cluster as a copy. A take-over that is still requested was meant for the original.
+    fn mark(self, node: i32, present: &[i64]) -> Vec<MetadataRecord> {
+        let own = set(&format!("{COPIED_DISK}{node}"), Some(present));
+        let mut records = vec![set(COPIED, Some(&[])), own];
+        let mut claim = self.claim();
+        if claim.is_take_over_requested() {
+            claim.version += 1;
+            // The request has replaced the earlier terms, so the strictest ones apply.
+            (claim.phase, claim.terms) = (Phase::Held, Terms::Provisional);
+            records.push(set(CLAIM, Some(&claim.numbers())));
+        }
+        records
+    }
+
+    /// Accepts the controllers' present files, if the cluster is marked as a copy. They are
+    /// recorded in the same batch, so that a backup of any moment is recognised.
     fn unmark(self) -> impl Iterator<Item = MetadataRecord> {
-        let keys = self.keys(COPIED).chain(self.keys(DISK));
-        keys.filter(move |_| self.is_copied())
-            .map(|key| set(key, None))
+        let removed = self.keys(COPIED).chain(self.keys(DISK));
+        let accepted = self.keys(COPIED_DISK).map(move |key| {
+            let present = self.numbers(key);
+            set(&key.replace(COPIED_DISK, DISK), present.as_deref())
+        });
+        let records = removed.map(|key| set(key, None)).chain(accepted);
+        records.filter(move |_| self.is_copied())
     }
 
-    fn reveals_copy(self, change: &Change, controller: i32) -> bool {
-        let &Change::Disk(node, directory, identity) = change else {
-            return false;
-        };
-        let present = disk(directory, identity);
-        let is_copy =
-            |recorded: Vec<i64>| recorded.starts_with(&present[..2]) && recorded != present;
-        let has_store = self.claim().store != 0;
-        node == controller && has_store && !self.is_copied() && self.disk(node).is_some_and(is_copy)
+    fn reveals_copy(self, node: i32, present: &[i64]) -> bool {
+        let is_copy = |known: Vec<i64>| known.starts_with(&present[..2]) && known != present;
+        self.claim() != Claim::default()
+            && self.disk(node).as_deref() != Some(present)
+            && self.last_disk(node).is_some_and(is_copy)
     }
 
+    /// The files on which a controller may use the store.
     fn disk(self, node: i32) -> Option<Vec<i64>> {
         self.numbers(&format!("{DISK}{node}"))
+    }
+
+    /// The files that a controller has last reported.
+    fn last_disk(self, node: i32) -> Option<Vec<i64>> {
+        let copied = self.numbers(&format!("{COPIED_DISK}{node}"));
+        copied.or_else(|| self.disk(node))
     }
 
     fn is_current(self, claim: &Claim) -> bool {

@@ -89,7 +89,8 @@ pub(crate) enum Terms {
     AcceptLoss,
     /// In a take-over, its local records at offsets that the store has.
     KeepStore,
-    /// Nothing. It runs on copied files, and release cb0bf6a7 recorded no owner in the store.
+    /// Nothing. It runs on copied files, and release cb0bf6a7 recorded no owner in the store, or
+    /// the files had the request for a take-over.
     Provisional,
 }
 

@@ -10,6 +10,7 @@
 //! | `period.TOPIC_ID` | how often tiered storage was disabled, if it was ever switched |
 //! | `disk.NODE_ID` | a controller's directory id, and the identity of its files |
 //! | `copied` | present while no controller is known to run on its original files |
+//! | `copied.NODE_ID` | as `disk.NODE_ID`, for the files on which a controller runs meanwhile |
 
 use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
 
@@ -38,6 +39,7 @@ pub const KEEP_STORE: &str = "keep-store";
 
 pub(super) const CLAIM: &str = "ottla.tiering.claim";
 pub(super) const COPIED: &str = "ottla.tiering.copied";
+pub(super) const COPIED_DISK: &str = "ottla.tiering.copied.";
 pub(super) const DISK: &str = "ottla.tiering.disk.";
 pub(super) const LOG: &str = "ottla.tiering.log.";
 pub(super) const PERIOD: &str = "ottla.tiering.period.";

@@ -231,6 +231,13 @@ impl<I: Io> LedgerClient<I> {
                     }
                 }
                 Step::Write(owner) => {
+                    // The token may be the original's, if the ledger has not seen these files yet.
+                    if let Some(disk) = self.metadata.controller.disk()
+                        && outcome(&self.metadata, disk).is_none()
+                    {
+                        self.submit(disk).await?;
+                        continue;
+                    }
                     store
                         .put_if(names::OWNER, owner.encode(), version.as_ref())
                         .await?;

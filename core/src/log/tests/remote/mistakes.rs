@@ -206,6 +206,40 @@ proptest! {
         }
     }
 
+    /// The operator requests take-overs, and continues with a copy of the files at any moment.
+    #[test]
+    fn copy_changes_the_store_only_after_a_take_over_that_was_requested_from_it(
+        steps in prop::collection::vec(0..6_u8, 0..60),
+        is_related: bool,
+    ) {
+        let (mut cluster, mut owner) = (Cluster::new(1), None);
+        cluster.access(&mut owner);
+        if !is_related {
+            cluster = Cluster::new(2);
+        }
+        let mut may_own = is_related;
+        for (identity, step) in (2..).zip(steps) {
+            match step {
+                0 => {
+                    cluster.take_over(Terms::AcceptLoss);
+                    may_own = true;
+                }
+                1 => {
+                    let early = claim::decide(Ledger::of(&cluster.image), owner, Intent::Renew, 7);
+                    cluster.submit(Change::Disk(1, Uuid::ZERO, identity));
+                    if let Step::Record(claim) = early {
+                        prop_assert!(!cluster.submit(Change::Claim(claim)));
+                    }
+                    may_own = false;
+                }
+                _ => drop(cluster.claim_step(&mut owner, Intent::Renew)),
+            }
+            let mut later = owner;
+            prop_assert_eq!(cluster.clone().access(&mut later).claim().is_some(), may_own);
+            prop_assert!(may_own || later == owner);
+        }
+    }
+
     /// A round starts every five request timeouts. Each bit of its faults fails one action.
     #[test]
     fn deleted_topic_is_swept_only_by_the_owner_and_forgotten_only_after_a_quiet_period(
@@ -311,6 +345,24 @@ fn copied_files_stop_a_cluster_until_a_controller_has_its_original_ones() {
             .claim()
             .is_some()
     );
+}
+
+#[test]
+fn take_over_of_a_copy_continues_under_another_controller() {
+    let (mut cluster, mut owner) = (Cluster::new(1), None);
+    cluster.access(&mut owner);
+    for (node, identity) in [(2, 1), (1, 2), (2, 2)] {
+        cluster.submit(Change::Disk(node, Uuid::ZERO, identity));
+    }
+    cluster.take_over(Terms::Plain);
+    let report = Change::Disk(2, Uuid::ZERO, 2);
+    let fields = [changes::field(core::slice::from_ref(&report))];
+    assert_eq!(
+        Ledger::of(&cluster.image).decide(&fields, 2),
+        Some([].into())
+    );
+    assert!(cluster.access(&mut owner).claim().is_some());
+    assert_eq!(Ledger::of(&cluster.image).outcome(&report), Some(true));
 }
 
 #[test]

@@ -136,6 +136,11 @@ impl<I: Io> ControllerClient<I> {
         self.disk.get_or_init(|| disk);
     }
 
+    /// The identity of this node's files, if it is a controller of a cluster with tiered storage.
+    pub(crate) fn disk(&self) -> Option<&Change> {
+        self.disk.get()
+    }
+
     /// Sends a request to the local controller, without forwarding.
     pub(crate) async fn submit_local(&self, request: Request) -> Result<Response, RequestError> {
         let (Some(quorum), Request::AlterReassignments(_) | Request::UnregisterBroker { .. }) =
