@@ -209,11 +209,7 @@ impl Controller {
         let sampled = crate::probe::ENABLED.then(|| (self.abstract_state(), probe::kind(&input)));
         self.recovery.advance(now.monotonic);
         match input {
-            Input::Replay { offset, record } => {
-                self.writer.replay(offset, record, |image, record| {
-                    self.recovery.track_history(image, record)
-                })?;
-            }
+            Input::Replay { offset, record } => self.writer.replay(offset, record)?,
             Input::BecameLeader {
                 epoch,
                 log_end,
@@ -467,7 +463,6 @@ impl Controller {
         writer.append(records, reply, out, |image, record, offset| {
             leases.track_deposed_leader(image, record, offset, recovery.now());
             recovery.track_complete_replicas(image, record);
-            recovery.track_history(image, record);
         })
     }
 

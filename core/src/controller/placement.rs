@@ -99,6 +99,7 @@ pub(super) fn new_partition(image: &MetadataImage, replicas: &[i32]) -> Option<P
         leader_epoch: 0,
         partition_epoch: 0,
         unclean_epoch: None,
+        isr_history: crate::metadata::IsrHistory::default(),
         lost_from: [].into(),
         unseen_elections: [].into(),
     })

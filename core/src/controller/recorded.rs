@@ -4,19 +4,24 @@ use alloc::collections::BTreeSet;
 
 use ottla_wire::Str;
 
-use super::{Controller, Request, leases::Leases, recovery::Recovery};
+use super::{Controller, Request, leases::Leases, recovery::Recovery, writer::Histories};
 use crate::security::TokenSigner;
 
 impl Controller {
     /// The state that follows the serialized controller in a snapshot. Recordings of the first
     /// layout lack it.
-    pub(crate) fn trailer(&self) -> (&Recovery, &BTreeSet<i32>, &Leases) {
-        (&self.recovery, self.sessions.given_up(), &self.leases)
+    pub(crate) fn trailer(&self) -> (&Recovery, &BTreeSet<i32>, &Leases, Histories) {
+        let (given_up, histories) = (self.sessions.given_up(), self.writer.histories());
+        (&self.recovery, given_up, &self.leases, histories)
     }
 
-    pub(crate) fn restore_trailer(&mut self, trailer: (Recovery, BTreeSet<i32>, Leases)) {
-        let given_up;
-        (self.recovery, given_up, self.leases) = trailer;
+    pub(crate) fn restore_trailer(
+        &mut self,
+        trailer: (Recovery, BTreeSet<i32>, Leases, Histories),
+    ) {
+        let (given_up, histories);
+        (self.recovery, given_up, self.leases, histories) = trailer;
+        self.writer.restore_histories(histories);
         for id in given_up {
             self.sessions.give_up(id);
         }

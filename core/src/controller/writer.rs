@@ -9,10 +9,14 @@ use super::{ClusterView, ControllerSettings, Output, RequestError, Response};
 use crate::{
     limits, marks,
     metadata::{
-        MetadataDelta, MetadataImage, ReplayError, TransactionBuffer, Undo, record_version,
+        IsrHistory, MetadataDelta, MetadataImage, ReplayError, TransactionBuffer, Undo,
+        record_version,
     },
     partition::Ticket,
 };
+
+/// The unclean epoch and the ISR history of each state of a partition, which serialization skips.
+pub(super) type Histories = Vec<(Option<i32>, IsrHistory)>;
 
 /// An uncommitted append.
 #[derive(Debug, Serialize, Deserialize)]
@@ -59,6 +63,19 @@ impl RecordWriter {
         ClusterView { settings, image }
     }
 
+    pub(super) fn histories(&self) -> Histories {
+        let undo = self.in_flight.iter().flat_map(|it| &it.undo);
+        let states = self.image.partition_states(undo);
+        Vec::from_iter(states.map(|it| (it.unclean_epoch, it.isr_history.clone())))
+    }
+
+    pub(super) fn restore_histories(&mut self, histories: Histories) {
+        let undo = self.in_flight.iter_mut().flat_map(|it| &mut it.undo);
+        for (state, history) in self.image.partition_states_mut(undo).zip(histories) {
+            (state.unclean_epoch, state.isr_history) = history;
+        }
+    }
+
     pub(super) const fn next_offset(&self) -> i64 {
         self.next_offset
     }
@@ -102,12 +119,10 @@ impl RecordWriter {
         &mut self,
         offset: i64,
         record: MetadataRecord,
-        mut before: impl FnMut(&MetadataImage, &MetadataRecord),
     ) -> Result<(), ReplayError> {
         let image = &mut self.image;
         let mut ignored = MetadataDelta::default();
         self.transactions.feed(offset, record, |record| {
-            before(image, record);
             image.replay(record, &mut ignored).map(|_| ())
         })?;
         self.next_offset = self.next_offset.max(offset + 1);

@@ -15,6 +15,7 @@ pub mod features;
 mod image;
 #[doc(hidden)]
 pub mod incarnation;
+mod isr_history;
 mod lost_from;
 mod partition_config;
 pub mod reconcile;
@@ -34,6 +35,7 @@ mod tests;
 pub use brokers::{BrokerRegistration, Endpoint, SupportedVersions};
 pub use delta::{MetadataDelta, TopicChange};
 pub use image::{ConfigMap, ConfigResource, MetadataImage, ResourceType};
+pub use isr_history::IsrHistory;
 pub use partition_config::partition_config;
 pub use replay::{ReplayError, Undo};
 pub use security::QuotaEntity;

@@ -102,7 +102,48 @@ impl Undo {
     }
 }
 
+impl UndoStep {
+    fn partitions(&self) -> Vec<&PartitionImage> {
+        match self {
+            Self::RestoreTopic(topic, _) => topic.partitions.values().collect(),
+            Self::Partitions(_, all) => all.iter().filter_map(|it| it.1.as_ref()).collect(),
+            Self::ManyTopics(steps) => steps.iter().flat_map(Self::partitions).collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    fn partitions_mut(&mut self) -> Vec<&mut PartitionImage> {
+        match self {
+            Self::RestoreTopic(topic, _) => topic.partitions.values_mut().collect(),
+            Self::Partitions(_, all) => all.iter_mut().filter_map(|it| it.1.as_mut()).collect(),
+            Self::ManyTopics(steps) => steps.iter_mut().flat_map(Self::partitions_mut).collect(),
+            _ => Vec::new(),
+        }
+    }
+}
+
 impl MetadataImage {
+    /// All partitions, and then their earlier states in `undo`.
+    pub(crate) fn partition_states<'a>(
+        &'a self,
+        undo: impl Iterator<Item = &'a Undo>,
+    ) -> impl Iterator<Item = &'a PartitionImage> {
+        let present = self.topics.values().flat_map(|it| it.partitions.values());
+        let steps = undo.filter_map(|it| it.0.as_deref());
+        present.chain(steps.flat_map(UndoStep::partitions))
+    }
+
+    /// The same states in the same order, for restoring a recording.
+    pub(crate) fn partition_states_mut<'a>(
+        &'a mut self,
+        undo: impl Iterator<Item = &'a mut Undo>,
+    ) -> impl Iterator<Item = &'a mut PartitionImage> {
+        let topics = self.topics.values_mut();
+        let present = topics.flat_map(|it| it.partitions.values_mut());
+        let steps = undo.filter_map(|it| it.0.as_deref_mut());
+        present.chain(steps.flat_map(UndoStep::partitions_mut))
+    }
+
     /// Applies one record, marks its changes in `delta`, and returns the [`Undo`] for it. A record
     /// that fails leaves the image unchanged.
     ///

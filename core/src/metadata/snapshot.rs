@@ -149,7 +149,8 @@ impl PartitionImage {
                     .map(super::unclean_election_field)
                     .into_iter()
                     .chain(self.lost_from_field())
-                    .chain(self.unseen_elections_field()),
+                    .chain(self.unseen_elections_field())
+                    .chain(self.isr_history.field()),
             ),
         }
     }

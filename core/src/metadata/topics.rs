@@ -7,6 +7,8 @@ use ottla_wire::metadata::{PartitionChangeRecord, PartitionRecord};
 use ottla_wire::{RawTaggedField, Str, Uuid};
 use serde::{Deserialize, Serialize};
 
+use super::IsrHistory;
+
 /// A topic and its partitions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TopicImage {
@@ -66,12 +68,16 @@ pub struct PartitionImage {
     pub leader_epoch: i32,
     /// Incremented on every change to the partition.
     pub partition_epoch: i32,
-    /// The leader epoch of the last unclean election that the user asked for. The controller does
-    /// not read it, so recordings omit it.
+    /// The leader epoch of the last unclean election that the user asked for. Recordings have it
+    /// after the controller's state, whose layout is fixed.
     #[doc(hidden)]
     #[serde(skip)]
     pub unclean_epoch: Option<i32>,
-    /// The broker and the last directory of each lost replica, if known. Recordings omit it too.
+    /// Recordings have it beside `unclean_epoch`.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub isr_history: IsrHistory,
+    /// The broker and the last directory of each lost replica, if known. Recordings omit it.
     #[doc(hidden)]
     #[serde(skip)]
     pub lost_from: Box<[(i32, Uuid)]>,
@@ -149,11 +155,6 @@ impl PartitionImage {
         self.is_unclean_election(change) && !is_automatic
     }
 
-    /// The [`PartitionImage::unclean_epoch`] of a snapshot's record.
-    pub(crate) fn unclean_epoch_of(record: &PartitionRecord) -> Option<i32> {
-        unclean_epoch(&record.unknown_tagged_fields)
-    }
-
     /// A partition with all replicas in the ISR, led by the first.
     #[cfg(test)]
     pub(crate) fn held_by(replicas: &[i32]) -> Self {
@@ -170,6 +171,7 @@ impl PartitionImage {
             leader_epoch: 0,
             partition_epoch: 0,
             unclean_epoch: None,
+            isr_history: IsrHistory::default(),
             lost_from: Box::new([]),
             unseen_elections: Box::new([]),
         }
@@ -192,7 +194,8 @@ impl PartitionImage {
             recovering: record.leader_recovery_state == 1,
             leader_epoch: record.leader_epoch,
             partition_epoch: record.partition_epoch,
-            unclean_epoch: Self::unclean_epoch_of(record),
+            unclean_epoch: unclean_epoch(&record.unknown_tagged_fields),
+            isr_history: IsrHistory::decode(&record.unknown_tagged_fields),
             lost_from: super::lost_from::decode(&record.unknown_tagged_fields),
             unseen_elections: Box::new([]),
         };
@@ -214,6 +217,7 @@ impl PartitionImage {
         if self.is_requested_unclean_election(change) {
             self.unclean_epoch = Some(self.leader_epoch + 1);
         }
+        self.track_isr_history(change);
         self.track_lost_replicas(change);
         if let Some(replicas) = &change.replicas {
             if change.directories.is_none() {

@@ -6,7 +6,6 @@
 //! they were complete, which only makes it wait for more of them.
 
 mod choice;
-mod history;
 #[cfg(test)]
 mod model;
 mod report;
@@ -47,7 +46,6 @@ pub(crate) struct Recovery {
     /// The members that a partition's ISR and ELR have had since its leader's last heartbeat, if
     /// one has left. When brokers die together, the order of their fencing means nothing.
     complete: BTreeMap<(Uuid, i32), BTreeSet<i32>>,
-    history: history::History,
 }
 
 impl Recovery {
@@ -55,11 +53,6 @@ impl Recovery {
         (self.activated_at, self.now) = (now, now);
         self.reports.clear();
         self.complete.clear();
-    }
-
-    /// Called before a record is applied to the image, also on a standby.
-    pub(super) fn track_history(&mut self, image: &MetadataImage, record: &MetadataRecord) {
-        self.history.track(image, record);
     }
 
     pub(super) const fn advance(&mut self, now: Instant) {
@@ -148,7 +141,7 @@ impl Elector<'_> {
     ) -> Comparison {
         let partition = target.partition;
         let complete = self.recovery.complete.get(&key);
-        let past = self.recovery.history.of(key);
+        let history = &partition.isr_history;
         let candidate = |&id: &i32| {
             let is_lost = target.is_lost(id);
             // Without ELR, the last leader stays in the ISR.
@@ -158,7 +151,7 @@ impl Elector<'_> {
                 Knowledge::Log(log) => log.last_epoch(),
                 _ => None,
             };
-            let rejoin_epoch = past.and_then(|it| it.rejoin_epoch);
+            let rejoin_epoch = history.rejoin_epoch;
             Candidate {
                 id,
                 knowledge,
@@ -166,9 +159,7 @@ impl Elector<'_> {
                 has_rejoin_epoch: rejoin_epoch.is_some() && last_epoch >= rejoin_epoch,
                 was_complete: is_last_leader || complete.is_some_and(|it| it.contains(&id)),
                 is_last_leader,
-                last_isr_epoch: past
-                    .and_then(|it| it.departure(partition, id))
-                    .unwrap_or(partition.leader_epoch),
+                last_isr_epoch: history.departure(id).unwrap_or(partition.leader_epoch),
                 is_electable: is_up(id) && !is_lost,
             }
         };
@@ -178,11 +169,7 @@ impl Elector<'_> {
             it.is_electable || target.election == Election::Forced && is_up(it.id)
         };
         Comparison {
-            complete: choice::choose(
-                &candidates,
-                copies.max(1),
-                past.and_then(|it| it.unclean_epoch),
-            ),
+            complete: choice::choose(&candidates, copies.max(1), partition.unclean_epoch),
             longest: choice::longest(candidates.iter().filter(is_available)),
             is_pending: candidates
                 .iter()

@@ -100,7 +100,7 @@ impl Cluster {
         !has_last_epoch && (diverge || disks.iter().any(is_emptied))
     }
 
-    /// A controller that has only a snapshot remembers nothing, a former standby remembers the
+    /// A controller that has only Kafka's snapshot knows nothing, a former standby knows the
     /// departures, and the one that removed the members also knows which were complete.
     fn winner(&self, disks: &[Disk; 3], memory: u8, min_isr: usize) -> Option<usize> {
         let logs = disks.each_ref().map(|(records, start, checkpoint)| {

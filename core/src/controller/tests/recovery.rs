@@ -135,8 +135,11 @@ fn topic_with_unclean_elections_still_compares_the_logs_that_are_there() {
 }
 
 #[test]
-fn former_standby_knows_when_a_deposed_leader_left_the_isr() {
-    for (mut cluster, order) in clusters() {
+fn new_controller_knows_when_a_deposed_leader_left_the_isr() {
+    let sources = [false, true].into_iter();
+    for (is_snapshot, (mut cluster, order)) in
+        sources.flat_map(|it| clusters().map(move |all| (it, all)))
+    {
         let deposed = partition(&cluster).leader;
         cluster.stop(deposed);
         let second = partition(&cluster);
@@ -148,7 +151,11 @@ fn former_standby_knows_when_a_deposed_leader_left_the_isr() {
 
         let fixture = &mut cluster.fixture;
         fixture.controller = Controller::new(settings());
-        for (offset, record) in (0..).zip(fixture.log.clone()) {
+        let records = match is_snapshot {
+            true => fixture.published.to_records(),
+            false => fixture.log.clone(),
+        };
+        for (offset, record) in (0..).zip(records) {
             fixture.step(Input::Replay { offset, record });
         }
         fixture.become_leader();
@@ -162,5 +169,35 @@ fn former_standby_knows_when_a_deposed_leader_left_the_isr() {
         let after = partition(&cluster);
         assert!([second.leader, last].contains(&after.leader), "{after:?}");
         assert_eq!(after.unclean_epoch, None);
+    }
+}
+
+#[test]
+fn recording_has_the_isr_history_before_and_after_an_uncommitted_change() {
+    for (mut cluster, [first, ..]) in clusters() {
+        cluster.stop(first);
+        let before = partition(&cluster);
+        assert_eq!(before.isr_history.departure(first), Some(0));
+        let original = &mut cluster.fixture.controller;
+        let change = ottla_wire::metadata::PartitionChangeRecord {
+            topic_id: original.image().topic("t").unwrap().id,
+            partition_id: 0,
+            isr: Some([before.leader].into()),
+            ..Default::default()
+        };
+        let (records, out) = ([change.into()].into(), &mut Vec::new());
+        original
+            .writer
+            .append(records, None, out, |_, _, _| ())
+            .unwrap();
+        let bytes = postcard::to_extend(&(&*original, original.trailer()), Vec::new()).unwrap();
+        let (mut restored, trailer): (Controller, _) = postcard::from_bytes(&bytes).unwrap();
+        restored.restore_trailer(trailer);
+        assert_eq!(
+            restored.image().partition("t", 0),
+            Some(&partition(&cluster))
+        );
+        restored.revert_uncommitted(RequestError::too_large(), out);
+        assert_eq!(restored.image().partition("t", 0), Some(&before));
     }
 }

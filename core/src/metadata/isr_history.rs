@@ -1,0 +1,148 @@
+//! What unclean recovery needs to know about a partition's earlier ISRs.
+//!
+//! Every node derives it from the partition's changes. Snapshots keep it in a tagged field, which
+//! Kafka ignores and omits. Recovery then waits for the operator in more cases.
+
+use alloc::{boxed::Box, vec::Vec};
+
+use ottla_wire::{RawTaggedField, metadata::PartitionChangeRecord};
+use serde::{Deserialize, Serialize};
+
+use super::PartitionImage;
+
+/// The field's tag, far from the tags that Kafka assigns. Another layout needs another tag.
+const ISR_HISTORY_TAG: u32 = 0x6f7d;
+
+/// The earlier ISRs of one partition. The default says nothing about them.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IsrHistory {
+    /// Each replica that left the ISR, and in which leader epoch. It had no part in later commits.
+    departures: Box<[(i32, i32)]>,
+    /// The last epoch in which the ISR grew from its leader alone. A follower joins only after
+    /// it has reached the start of the epoch, so all leaders since agree on the earlier records.
+    pub(crate) rejoin_epoch: Option<i32>,
+}
+
+impl IsrHistory {
+    /// `None` if the replica is in the ISR, or it is unknown when it left.
+    pub(crate) fn departure(&self, id: i32) -> Option<i32> {
+        Some(self.departures.iter().find(|it| it.0 == id)?.1)
+    }
+
+    /// The rejoin epoch or -1, and then the departures, as 32-bit integers.
+    pub(super) fn field(&self) -> Option<RawTaggedField> {
+        let departures = self.departures.iter().flat_map(|it| [it.0, it.1]);
+        let numbers = core::iter::once(self.rejoin_epoch.unwrap_or(-1)).chain(departures);
+        (*self != Self::default()).then(|| RawTaggedField {
+            tag: ISR_HISTORY_TAG,
+            data: Vec::from_iter(numbers.flat_map(i32::to_be_bytes)).into(),
+        })
+    }
+
+    /// Reads the field of a partition record.
+    pub(super) fn decode(fields: &[RawTaggedField]) -> Self {
+        let field = fields.iter().find(|it| it.tag == ISR_HISTORY_TAG);
+        let words = field.into_iter().flat_map(|it| it.data.as_chunks().0);
+        let mut numbers = words.copied().map(i32::from_be_bytes);
+        Self {
+            rejoin_epoch: numbers.next().filter(|it| *it >= 0),
+            departures: core::iter::from_fn(|| numbers.next().zip(numbers.next())).collect(),
+        }
+    }
+}
+
+impl PartitionImage {
+    /// Called before `change` is applied.
+    pub(super) fn track_isr_history(&mut self, change: &PartitionChangeRecord) {
+        let isr = change.isr.as_deref().unwrap_or(&self.isr);
+        let replicas = change.replicas.as_deref().unwrap_or(&self.replicas);
+        let departure = |&id: &i32| match self.is_in_sync(id) {
+            _ if isr.contains(&id) => None,
+            true => Some((id, self.leader_epoch)),
+            false => Some((id, self.isr_history.departure(id)?)),
+        };
+        self.isr_history.departures = replicas.iter().filter_map(departure).collect();
+        let has_joined = |id| isr.contains(id);
+        if change.leader >= 0 && !(self.leader().is_some() && self.is_in_sync(change.leader)) {
+            // This leader can have any log.
+            self.isr_history.rejoin_epoch = None;
+        } else if *self.isr == [self.leader]
+            && isr.len() > 1
+            && self.eligible_leader_replicas.iter().all(has_joined)
+        {
+            self.isr_history.rejoin_epoch = Some(self.leader_epoch);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejoin_epoch_is_kept_while_every_possible_leader_has_its_start() {
+        const SAME: i32 = -2;
+        type Ids = &'static [i32];
+        // The leader, ISR and ELR in epoch 7; the new leader and ISR; the rejoin epoch, 3 before.
+        let rows: [(i32, Ids, Ids, i32, Ids, Option<i32>); 9] = [
+            (1, &[1], &[], SAME, &[1, 2], Some(7)),
+            (1, &[1], &[2], SAME, &[1, 2], Some(7)),
+            (1, &[1], &[3], SAME, &[1, 2], Some(3)),
+            (1, &[1], &[], SAME, &[1], Some(3)),
+            (1, &[1, 3], &[], SAME, &[1, 2, 3], Some(3)),
+            (1, &[1, 2], &[], 2, &[2], Some(3)),
+            (1, &[1], &[], -1, &[1], Some(3)),
+            (1, &[1], &[], 2, &[2], None),
+            (-1, &[1], &[], 1, &[1], None),
+        ];
+        for (leader, isr, elr, new_leader, new_isr, expected) in rows {
+            let before = PartitionImage {
+                leader,
+                leader_epoch: 7,
+                isr: isr.into(),
+                eligible_leader_replicas: elr.into(),
+                ..PartitionImage::held_by(&[1, 2, 3])
+            };
+            let change = PartitionChangeRecord {
+                leader: new_leader,
+                isr: Some(new_isr.into()),
+                ..PartitionChangeRecord::default()
+            };
+            let mut after = before.clone();
+            after.isr_history.rejoin_epoch = Some(3);
+            after.merge(&change);
+            assert_eq!(
+                after.isr_history.rejoin_epoch, expected,
+                "{before:?} {change:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn snapshot_keeps_the_history_in_these_bytes() {
+        let mut partition = PartitionImage::held_by(&[1, 2, 3]);
+        // The new leader and ISR, and the numbers in the field.
+        let rows: [(i32, &[i32], &[i32]); 5] = [
+            (2, &[1, 2, 3], &[]),
+            (1, &[1, 3], &[-1, 2, 1]),
+            (1, &[1], &[-1, 2, 1, 3, 2]),
+            (-2, &[1, 2], &[3, 3, 2]),
+            (-2, &[1, 2, 3], &[3]),
+        ];
+        for (leader, isr, numbers) in rows {
+            partition.merge(&PartitionChangeRecord {
+                leader,
+                isr: Some(isr.into()),
+                ..Default::default()
+            });
+            let record = partition.to_record(ottla_wire::Uuid::ZERO, 0, i16::MAX);
+            let fields = &record.unknown_tagged_fields;
+            assert!(fields.is_sorted_by_key(|it| it.tag));
+            let field = fields.iter().find(|it| it.tag == 0x6f7d);
+            let bytes = Vec::from_iter(numbers.iter().flat_map(|it| it.to_be_bytes()));
+            assert_eq!(field.map_or(&[][..], |it| &it.data), bytes);
+            assert_eq!(PartitionImage::from_record(&record), partition);
+        }
+    }
+}
