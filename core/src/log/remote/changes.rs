@@ -94,13 +94,14 @@ impl Change {
             _ => return None,
         })
     }
+}
 
-    /// Puts this change first, if `fields` have any. The active controller does so with its own
-    /// `Disk`, so that a copied cluster records nothing before it is recognised.
-    pub fn prepend_to(&self, fields: &mut [RawTaggedField]) {
-        for field in fields.iter_mut().filter(|it| it.tag == CHANGES_TAG) {
-            field.data = [self.line().as_bytes(), &field.data].concat().into();
-        }
+/// Puts the active controller's own [`Change::Disk`] before any changes in `fields`, so that a
+/// copied cluster records nothing before it is recognised. Without one, it removes them.
+pub fn guard(fields: &mut [RawTaggedField], disk: Option<&Change>) {
+    for field in fields.iter_mut().filter(|it| it.tag == CHANGES_TAG) {
+        let data = disk.map(|it| [it.line().as_bytes(), &field.data].concat());
+        field.data = data.unwrap_or_default().into();
     }
 }
 
@@ -136,7 +137,7 @@ impl Ledger<'_> {
         for change in lines.take(CHANGES_MAX + 1).filter_map(Change::parse) {
             if let Change::Disk(node, directory, identity) = change
                 && node == controller
-                && self.reveals_copy(node, &disk(directory, identity))
+                && self.reveals_copy(&change)
             {
                 return Some(self.mark(node, &disk(directory, identity)));
             }
@@ -255,7 +256,13 @@ impl Ledger<'_> {
         records.filter(move |_| self.is_copied())
     }
 
-    fn reveals_copy(self, node: i32, present: &[i64]) -> bool {
+    /// Whether `change` reports copies of the files on which that controller last ran.
+    #[must_use]
+    pub fn reveals_copy(self, change: &Change) -> bool {
+        let &Change::Disk(node, directory, identity) = change else {
+            return false;
+        };
+        let present = &disk(directory, identity)[..];
         let is_copy = |known: Vec<i64>| known.starts_with(&present[..2]) && known != present;
         self.claim() != Claim::default()
             && self.disk(node).as_deref() != Some(present)

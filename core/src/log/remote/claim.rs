@@ -6,6 +6,7 @@
 //!
 //! | claim | the store's owner | [`Step`] |
 //! | --- | --- | --- |
+//! | copied before it was held | none | `Refused`: the original is about to write there |
 //! | none, or nothing is tiered | none | `Unclaimed`; for a write, announce a token |
 //! | a take-over is requested | any | announce a token, in a new generation |
 //! | any | released by `ottla tiered copy` | the same |
@@ -252,6 +253,9 @@ pub fn decide(ledger: Ledger<'_>, owner: Option<Owner>, intent: Intent, random: 
             Terms::Plain
         };
     } else if owner.is_none() && !ledger.has_logs() {
+        if ledger.is_copied() && (claim.phase == Phase::Announced || claim.is_provisional()) {
+            return Step::Done(Access::Refused(Stop::CopiedCluster));
+        }
         if intent != Intent::Write {
             return Step::Done(Access::Unclaimed);
         }

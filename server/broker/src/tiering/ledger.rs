@@ -4,7 +4,6 @@ use std::{io, path::Path, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use ottla_core::{
-    controller::Request,
     log::remote::{
         Entry, PartitionKey, Stop,
         changes::{self, CHANGES_MAX, Change},
@@ -15,7 +14,7 @@ use ottla_core::{
     time::{Instant, Timestamp},
 };
 use ottla_io::{Disk, Io};
-use ottla_wire::{messages::AlterPartitionRequest, records::BatchHeader};
+use ottla_wire::records::BatchHeader;
 use tokio::sync::{Mutex, mpsc};
 
 use crate::{
@@ -34,20 +33,9 @@ const METADATA_LAG: Duration = Duration::from_millis(300);
 const CLAIM_STEPS_MAX: usize = 10;
 
 async fn send<I: Io>(metadata: &Metadata<I>, changes: &[Change]) {
-    let request = AlterPartitionRequest {
-        broker_id: metadata.cache.node_id(),
-        unknown_tagged_fields: vec![changes::field(changes)],
-        ..Default::default()
-    };
-    let with_epochs = true;
+    let request = metadata.controller.ledger_request(changes);
     // Only the metadata shows the result.
-    let _ = metadata
-        .controller
-        .submit(Request::AlterPartition {
-            request,
-            with_epochs,
-        })
-        .await;
+    let _ = metadata.controller.submit(request).await;
 }
 
 fn outcome<I: Io>(metadata: &Metadata<I>, change: &Change) -> Option<bool> {
@@ -154,7 +142,7 @@ impl<I: Io> LedgerClient<I> {
                 return Ok(is_written);
             }
         }
-        Err(self.fail("the active controller does not record the state of tiered storage: it is unavailable, or runs an earlier release or Apache Kafka"))
+        Err(self.fail("the active controller does not record the state of tiered storage: it is unavailable, lacks remote.log.storage.system.enable=true, or runs an earlier release or Apache Kafka"))
     }
 
     fn fail(&self, why: &str) -> io::Error {
@@ -233,7 +221,7 @@ impl<I: Io> LedgerClient<I> {
                 Step::Write(owner) => {
                     // The token may be the original's, if the ledger has not seen these files yet.
                     if let Some(disk) = self.metadata.controller.disk()
-                        && outcome(&self.metadata, disk).is_none()
+                        && outcome(&self.metadata, disk) != Some(true)
                     {
                         self.submit(disk).await?;
                         continue;

@@ -348,6 +348,40 @@ fn copied_files_stop_a_cluster_until_a_controller_has_its_original_ones() {
 }
 
 #[test]
+fn copy_leaves_an_empty_store_to_the_original_that_is_claiming_it() {
+    for is_take_over in [false, true] {
+        let mut cluster = Cluster::new(1);
+        match is_take_over {
+            true => cluster.take_over(Terms::Plain),
+            false => assert_eq!(cluster.claim_step(&mut None, Intent::Write), None),
+        }
+        cluster.submit(Change::Disk(1, Uuid::ZERO, 2));
+        assert_eq!(
+            cluster.access(&mut None),
+            Access::Refused(Stop::CopiedCluster)
+        );
+        cluster.take_over(Terms::Plain);
+        assert!(cluster.access(&mut None).claim().is_some());
+    }
+}
+
+#[test]
+fn controller_records_a_change_only_if_it_knows_that_its_files_are_the_original_ones() {
+    for (identity, expected) in [(Some(1), 1), (Some(2), 0), (None, 0)] {
+        let mut cluster = Cluster::new(1);
+        cluster.access(&mut None);
+        let mut fields = [changes::field(&[Change::RaiseEpoch(KEY, 0, 1)])];
+        let disk = identity.map(|it| Change::Disk(1, Uuid::ZERO, it));
+        changes::guard(&mut fields, disk.as_ref());
+        for record in Ledger::of(&cluster.image).decide(&fields, 1).unwrap() {
+            cluster.apply(&record);
+        }
+        let partition = cluster.image.partition_by_id(KEY.0, 0).unwrap();
+        assert_eq!(partition.leader_epoch, expected);
+    }
+}
+
+#[test]
 fn take_over_of_a_copy_continues_under_another_controller() {
     let (mut cluster, mut owner) = (Cluster::new(1), None);
     cluster.access(&mut owner);

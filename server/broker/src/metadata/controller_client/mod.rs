@@ -14,10 +14,13 @@ use ottla_core::{
     controller::{ProducerIdBlock, Request, RequestError, Response},
     expiry::ReportedTimes,
     limits::CONTROLLER_REQUESTS_WAITING_MAX,
-    log::remote::changes::Change,
+    log::remote::{
+        changes::{self, Change},
+        ledger::Ledger,
+    },
 };
 use ottla_io::Io;
-use ottla_wire::{ErrorCode, RawTaggedField};
+use ottla_wire::{ErrorCode, RawTaggedField, messages::AlterPartitionRequest};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 pub(crate) use self::forward::FORWARD_TIMEOUT;
@@ -157,11 +160,35 @@ impl<I: Io> ControllerClient<I> {
         }
     }
 
+    /// The request that carries these changes of the tiered storage ledger.
+    pub(crate) fn ledger_request(&self, changes: &[Change]) -> Request {
+        Request::AlterPartition {
+            request: AlterPartitionRequest {
+                broker_id: self.cache.node_id(),
+                unknown_tagged_fields: vec![changes::field(changes)],
+                ..Default::default()
+            },
+            with_epochs: true,
+        }
+    }
+
     async fn call(&self, mut request: Request) -> Result<Response, RequestError> {
-        if let (Request::AlterPartition { request, .. }, Some(disk)) =
-            (&mut request, self.disk.get())
-        {
-            disk.prepend_to(&mut request.unknown_tagged_fields);
+        match (&mut request, self.disk()) {
+            (Request::AlterPartition { request, .. }, disk) => {
+                changes::guard(&mut request.unknown_tagged_fields, disk);
+            }
+            // A copy is marked before its brokers start, and before a take-over is requested from
+            // it, which the mark would cancel.
+            (
+                Request::TakeIn(_) | Request::AlterConfigs(_) | Request::IncrementalAlterConfigs(_),
+                Some(disk),
+            ) if Ledger::of(&self.cache.image()).reveals_copy(disk) => {
+                let report = self.ledger_request(std::slice::from_ref(disk));
+                let event = ControllerEvent::Request(report, oneshot::channel().0);
+                let sent = self.requests.send(event).await;
+                sent.map_err(|_| RequestError::not_controller())?;
+            }
+            _ => {}
         }
         let median = self.median_time(&mut request);
         let (sender, response) = oneshot::channel();
