@@ -5,7 +5,10 @@
 
 use alloc::{boxed::Box, vec::Vec};
 
-use ottla_wire::{RawTaggedField, metadata::PartitionChangeRecord};
+use ottla_wire::{
+    RawTaggedField,
+    metadata::{PartitionChangeRecord, PartitionRecord},
+};
 use serde::{Deserialize, Serialize};
 
 use super::PartitionImage;
@@ -13,7 +16,7 @@ use super::PartitionImage;
 /// The field's tag, far from the tags that Kafka assigns. Another layout needs another tag.
 const ISR_HISTORY_TAG: u32 = 0x6f7d;
 
-/// The earlier ISRs of one partition. The default says nothing about them.
+/// The earlier ISRs of one partition. The default is that of a new partition.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IsrHistory {
@@ -22,6 +25,8 @@ pub struct IsrHistory {
     /// The last epoch in which the ISR grew from its leader alone. A follower joins only after
     /// it has reached the start of the epoch, so all leaders since agree on the earlier records.
     pub(crate) rejoin_epoch: Option<i32>,
+    /// No replica has joined the ISR in a later leader epoch.
+    pub(crate) expansion_epoch: i32,
 }
 
 impl IsrHistory {
@@ -30,23 +35,27 @@ impl IsrHistory {
         Some(self.departures.iter().find(|it| it.0 == id)?.1)
     }
 
-    /// The rejoin epoch or -1, and then the departures, as 32-bit integers.
-    pub(super) fn field(&self) -> Option<RawTaggedField> {
+    /// The rejoin epoch or -1, the expansion epoch and the departures, as 32-bit integers. `None`
+    /// if a record of this leader epoch says the same without the field.
+    pub(super) fn field(&self, leader_epoch: i32) -> Option<RawTaggedField> {
         let departures = self.departures.iter().flat_map(|it| [it.0, it.1]);
-        let numbers = core::iter::once(self.rejoin_epoch.unwrap_or(-1)).chain(departures);
-        (*self != Self::default()).then(|| RawTaggedField {
+        let epochs = [self.rejoin_epoch.unwrap_or(-1), self.expansion_epoch];
+        let numbers = epochs.into_iter().chain(departures);
+        (epochs != [-1, leader_epoch] || !self.departures.is_empty()).then(|| RawTaggedField {
             tag: ISR_HISTORY_TAG,
             data: Vec::from_iter(numbers.flat_map(i32::to_be_bytes)).into(),
         })
     }
 
     /// Reads the field of a partition record.
-    pub(super) fn decode(fields: &[RawTaggedField]) -> Self {
+    pub(super) fn decode(record: &PartitionRecord) -> Self {
+        let fields = &record.unknown_tagged_fields;
         let field = fields.iter().find(|it| it.tag == ISR_HISTORY_TAG);
         let words = field.into_iter().flat_map(|it| it.data.as_chunks().0);
         let mut numbers = words.copied().map(i32::from_be_bytes);
         Self {
             rejoin_epoch: numbers.next().filter(|it| *it >= 0),
+            expansion_epoch: numbers.next().unwrap_or(record.leader_epoch),
             departures: core::iter::from_fn(|| numbers.next().zip(numbers.next())).collect(),
         }
     }
@@ -63,6 +72,9 @@ impl PartitionImage {
             false => Some((id, self.isr_history.departure(id)?)),
         };
         self.isr_history.departures = replicas.iter().filter_map(departure).collect();
+        if isr.iter().any(|id| !self.is_in_sync(*id)) {
+            self.isr_history.expansion_epoch = self.leader_epoch + i32::from(change.leader >= 0);
+        }
         let has_joined = |id| isr.contains(id);
         if change.leader >= 0 && !(self.leader().is_some() && self.is_in_sync(change.leader)) {
             // This leader can have any log.
@@ -123,12 +135,13 @@ mod tests {
     fn snapshot_keeps_the_history_in_these_bytes() {
         let mut partition = PartitionImage::held_by(&[1, 2, 3]);
         // The new leader and ISR, and the numbers in the field.
-        let rows: [(i32, &[i32], &[i32]); 5] = [
-            (2, &[1, 2, 3], &[]),
-            (1, &[1, 3], &[-1, 2, 1]),
-            (1, &[1], &[-1, 2, 1, 3, 2]),
-            (-2, &[1, 2], &[3, 3, 2]),
-            (-2, &[1, 2, 3], &[3]),
+        let rows: [(i32, &[i32], &[i32]); 6] = [
+            (-2, &[1, 2, 3], &[]),
+            (2, &[1, 2, 3], &[-1, 0]),
+            (1, &[1, 3], &[-1, 0, 2, 1]),
+            (1, &[1], &[-1, 0, 2, 1, 3, 2]),
+            (-2, &[1, 2], &[3, 3, 3, 2]),
+            (3, &[3], &[-1, 4, 1, 3, 2, 3]),
         ];
         for (leader, isr, numbers) in rows {
             partition.merge(&PartitionChangeRecord {

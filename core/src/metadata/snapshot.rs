@@ -150,7 +150,7 @@ impl PartitionImage {
                     .into_iter()
                     .chain(self.lost_from_field())
                     .chain(self.unseen_elections_field())
-                    .chain(self.isr_history.field()),
+                    .chain(self.isr_history.field(self.leader_epoch)),
             ),
         }
     }

@@ -195,7 +195,7 @@ impl PartitionImage {
             leader_epoch: record.leader_epoch,
             partition_epoch: record.partition_epoch,
             unclean_epoch: unclean_epoch(&record.unknown_tagged_fields),
-            isr_history: IsrHistory::decode(&record.unknown_tagged_fields),
+            isr_history: IsrHistory::decode(record),
             lost_from: super::lost_from::decode(&record.unknown_tagged_fields),
             unseen_elections: Box::new([]),
         };

@@ -13,6 +13,7 @@
 //! | one has a record since the last unclean election | logs that end before it are ignored |
 //! | one has a record of the last leader's epoch | logs that end before that epoch are passed over |
 //! | one has a record since the ISR last grew from its leader alone | earlier records that differ from its own are uncommitted |
+//! | two lack a diverging record, and were in the ISR whenever it can have been committed | it is uncommitted |
 //! | one may have other records where others have deleted or tiered theirs | it is passed over; no leader if it can have later committed ones |
 //! | some logs have every record that can be committed | the most complete of those |
 //! | two logs diverge, and both sides can be committed | no leader |
@@ -54,11 +55,22 @@ pub(super) struct Candidate<'a> {
     pub(super) has_rejoin_epoch: bool,
     /// It has not been in the ISR in a later leader epoch than this.
     pub(super) last_isr_epoch: i32,
+    /// It was in the ISR for all of each epoch after this one and before `last_isr_epoch`.
+    pub(super) in_isr_after: Option<i32>,
     pub(super) is_electable: bool,
 }
 
 /// A candidate with an intact log.
 type Reported<'a> = (&'a Candidate<'a>, &'a LogSummary);
+
+/// Where a committed record must be.
+#[derive(Clone, Copy)]
+struct Copies {
+    /// At least this many of the compared logs had it.
+    min: usize,
+    /// Whether the logs of all replicas are compared.
+    are_all_known: bool,
+}
 
 /// The replica that has all committed records, if it is known and electable. Each committed record
 /// was on at least `copies` replicas. Among equals, the first candidate wins.
@@ -107,7 +119,10 @@ pub(super) fn choose(
             log.last_epoch() >= unclean_epoch || it.was_complete && log.epochs.is_empty()
         });
     }
-    let copies = copies.saturating_sub(candidates.len() - logs.len());
+    let copies = Copies {
+        min: copies.saturating_sub(candidates.len() - logs.len()),
+        are_all_known: candidates.len() == logs.len(),
+    };
     let all = logs.clone();
     let current = all.iter().filter(|it| it.0.has_last_epoch);
     let last_start = current
@@ -132,7 +147,7 @@ fn covers_deleted_records(log: &LogSummary, logs: &[Reported<'_>]) -> bool {
 }
 
 /// Whether one of `logs` has a record that `log` lacks, and that can be committed.
-fn lacks_committed_record(log: &LogSummary, logs: &[Reported<'_>], copies: usize) -> bool {
+fn lacks_committed_record(log: &LogSummary, logs: &[Reported<'_>], copies: Copies) -> bool {
     logs.iter().any(|(_, other)| {
         let missing = log
             .first_missing(other)
@@ -144,7 +159,7 @@ fn lacks_committed_record(log: &LogSummary, logs: &[Reported<'_>], copies: usize
 /// Whether the record at `offset` of `log` can be committed, if at most one of `logs` is an older
 /// copy. Neither a majority nor a later epoch refutes it: an older copy can share a deposed
 /// leader's tail, and a leader commits a tail without appending to it (Raft, figure 8).
-fn can_be_committed(log: &LogSummary, offset: i64, logs: &[Reported<'_>], copies: usize) -> bool {
+fn can_be_committed(log: &LogSummary, offset: i64, logs: &[Reported<'_>], copies: Copies) -> bool {
     let is_reached = |at: Option<i64>| at.is_some_and(|at| at <= offset);
     let rivals = || (logs.iter().map(|it| it.1)).filter(|it| is_reached(it.conflict_with(log)));
     let mut committed_rivals = rivals().filter(|it| it.high_watermark > offset);
@@ -167,15 +182,25 @@ fn can_be_committed(log: &LogSummary, offset: i64, logs: &[Reported<'_>], copies
         .filter_map(|it| it.last_epoch()?.checked_add(1))
         .max();
     let earliest = after_rivals.max(log.epoch_at(offset));
+    let lacks = |it: &&Reported<'_>| is_reached(it.1.first_missing(log));
+    let holders = logs.iter().filter(|it| !lacks(it));
+    let latest = holders.map(|it| it.0.last_isr_epoch).max();
+    // A commit waits for the whole ISR, and only one member can have lost the record since.
+    let awaited = logs.iter().filter(lacks).filter(|(it, _)| {
+        it.in_isr_after.is_some() && it.in_isr_after < earliest && latest < Some(it.last_isr_epoch)
+    });
+    if copies.are_all_known && after_rivals.is_some() && awaited.count() > 1 {
+        return false;
+    }
     let knows_isr = logs.iter().filter(|it| it.0.was_complete).count() > 1;
     let (others, holders): (Vec<Reported<'_>>, Vec<_>) = (logs.iter())
         .filter(|(it, _)| Some(it.last_isr_epoch) >= earliest && (it.was_complete || !knows_isr))
-        .partition(|it| is_reached(it.1.first_missing(log)));
-    !holders.is_empty() && holders.len() + others.len().min(1) >= copies
+        .partition(lacks);
+    !holders.is_empty() && holders.len() + others.len().min(1) >= copies.min
 }
 
 /// A stale replica must not restore deleted records for the sake of an uncommitted tail.
-fn drop_stale_tail(logs: &mut Vec<Reported<'_>>, all: &[Reported<'_>], copies: usize) {
+fn drop_stale_tail(logs: &mut Vec<Reported<'_>>, all: &[Reported<'_>], copies: Copies) {
     let Some((_, base)) = most_complete(logs.iter().filter(|it| it.0.was_complete)) else {
         return;
     };

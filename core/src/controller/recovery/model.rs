@@ -25,6 +25,7 @@ struct Cluster {
     leader: usize,
     epoch: i32,
     rejoin_epoch: Option<i32>,
+    expansion_epoch: i32,
     committed: Vec<i32>,
     /// The records that were committed by two replicas or more.
     replicated: Vec<i32>,
@@ -42,6 +43,9 @@ impl Cluster {
             0 | 1 => self.disks[self.leader].0.push(self.epoch),
             2 => self.disks[id].0 = records,
             3 => {
+                if !is_in_sync {
+                    self.expansion_epoch = self.epoch;
+                }
                 if !is_in_sync && self.isr().count() == 1 {
                     self.rejoin_epoch = Some(self.epoch);
                 }
@@ -122,6 +126,7 @@ impl Cluster {
                     .rejoin_epoch
                     .is_some_and(|it| logs[id].last_epoch() >= Some(it)),
             last_isr_epoch: self.left[id].filter(|_| memory > 0).unwrap_or(self.epoch),
+            in_isr_after: Some(self.expansion_epoch).filter(|_| memory > 0),
             is_electable: true,
         });
         choose(&candidates, min_isr, None).map(|id| id as usize)

@@ -42,6 +42,7 @@ fn winner_after(
         has_last_epoch: false,
         has_rejoin_epoch: false,
         last_isr_epoch: i32::MAX,
+        in_isr_after: None,
         is_electable: true,
     };
     choose(
@@ -115,6 +116,7 @@ fn unclean_election_takes_a_log_with_a_gap_only_if_no_other_has_those_records() 
             has_last_epoch: false,
             has_rejoin_epoch: false,
             last_isr_epoch: i32::MAX,
+            in_isr_after: None,
             is_electable: true,
         });
         assert_eq!(choice::longest(candidates.iter()), Some(expected));
@@ -145,6 +147,7 @@ fn tail_of_a_leader_that_left_the_isr_gives_way_to_later_records() {
             has_last_epoch: false,
             has_rejoin_epoch: false,
             last_isr_epoch,
+            in_isr_after: None,
             is_electable: true,
         });
         assert_eq!(choose(&candidates, 2, None), expected);
@@ -164,6 +167,33 @@ fn restored_tail_gives_way_to_the_epoch_in_which_its_replica_rejoined_the_isr() 
             has_last_epoch: false,
             has_rejoin_epoch: is_known && id == 2,
             last_isr_epoch,
+            in_isr_after: None,
+            is_electable: true,
+        });
+        assert_eq!(choose(&candidates, 2, None), expected);
+    }
+}
+
+#[test]
+fn diverging_record_is_uncommitted_if_two_members_of_its_isr_lack_it() {
+    let (short, deposed, last) = (log(&[0]), log(&[0, 6]), log(&[0, 5]));
+    // When the ISR last grew, and when the short log left it.
+    for (in_isr_after, left, expected) in [
+        (Some(5), 7, Some(2)),
+        (Some(6), 7, None),
+        (Some(5), 6, Some(1)),
+        (None, 7, None),
+    ] {
+        let replicas = [(0, &short, left), (1, &deposed, 6), (2, &last, 7)];
+        let candidates = replicas.map(|(id, log, last_isr_epoch)| Candidate {
+            id,
+            knowledge: Knowledge::Log(log),
+            was_complete: true,
+            is_last_leader: id == 2,
+            has_last_epoch: false,
+            has_rejoin_epoch: false,
+            last_isr_epoch,
+            in_isr_after,
             is_electable: true,
         });
         assert_eq!(choose(&candidates, 2, None), expected);
