@@ -26,6 +26,10 @@ pub enum LossAlert {
     TieringStopped = 2,
     /// Some records below the leader's local log are in no object.
     RemoteGap = 3,
+    /// The leader has not yet compared its log with the remote one.
+    AwaitsStore = 4,
+    /// The leader uploads nothing until the controller records its session.
+    AwaitsController = 5,
 }
 
 impl Partition {

@@ -129,9 +129,11 @@ impl Partition {
     }
 
     pub(super) fn remote_alert(&self) -> Option<LossAlert> {
-        match self.has_stopped_tiering() && !self.remote.awaits_controller {
-            true => Some(LossAlert::TieringStopped),
-            false => self.remote_gaps().next().map(|_| LossAlert::RemoteGap),
+        match self.has_stopped_tiering() {
+            true if !self.remote.awaits_controller => Some(LossAlert::TieringStopped),
+            _ if self.remote_gaps().next().is_some() => Some(LossAlert::RemoteGap),
+            true => Some(LossAlert::AwaitsController),
+            false => self.awaits_manifest().then_some(LossAlert::AwaitsStore),
         }
     }
 

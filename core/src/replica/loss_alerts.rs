@@ -8,11 +8,27 @@ use ottla_wire::RawTaggedField;
 
 use crate::{
     controller::validate_topic_name,
+    log::remote::{claim::Claim, ledger::Ledger},
     partition::{LossAlert, TopicPartition},
 };
 
 /// The field's tag, far from the tags that Kafka assigns.
 const LOSS_ALERTS_TAG: u32 = 0x6f79;
+
+/// Whether `alert` makes the cluster with this ledger unhealthy.
+#[must_use]
+pub fn is_reported(alert: LossAlert, ledger: Ledger<'_>) -> bool {
+    let claim = ledger.claim();
+    match alert {
+        // After a restore, the store may have records at the offsets that a producer would get.
+        LossAlert::AwaitsStore => {
+            ledger.is_copied() || claim.is_take_over_requested() || claim.generation() > 0
+        }
+        // A rolling upgrade must continue while a controller of release cb0bf6a7 is active.
+        LossAlert::AwaitsController => claim != Claim::default(),
+        _ => true,
+    }
+}
 
 /// The field with these alerts, unless there are none.
 #[must_use]
@@ -38,6 +54,8 @@ pub fn decode(fields: &[RawTaggedField]) -> BTreeMap<TopicPartition, LossAlert> 
             "1" => LossAlert::LeaderLacksRecords,
             "2" => LossAlert::TieringStopped,
             "3" => LossAlert::RemoteGap,
+            "4" => LossAlert::AwaitsStore,
+            "5" => LossAlert::AwaitsController,
             _ => return None,
         };
         let (index, topic) = (words.next()?.parse().ok()?, words.next()?);

@@ -229,6 +229,31 @@ fn doctor_accepts_a_working_store_and_reports_stopped_tiering() {
 }
 
 #[test]
+fn restored_node_is_unhealthy_until_its_take_over_has_reached_the_store() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(with_remote_record(dir.path()).terminate().success());
+    let [data, copy, store] = ["data", "copy", "copy-remote"].map(|it| dir.path().join(it));
+    let copied = Command::new("cp").arg("-a").args([&data, &copy]).status();
+    assert!(copied.unwrap().success());
+    fs::write(&store, "not a folder").unwrap();
+    let settings = [ENABLED, "remote.log.manager.task.interval.ms=20"];
+    let node = Process::start(&copy, broker::free_port(), &settings);
+    let run = |line| tool(&node, line).output().unwrap();
+    assert!(run("tiered take-over --yes").status.success());
+    until("the alert", || {
+        let health = run("cluster health");
+        assert!(!health.status.success(), "{health:?}");
+        format!("{health:?}").contains("has not yet compared")
+    });
+    // A link replaces the file in one step, so the node never sees an empty store.
+    symlink(dir.path().join("data-remote"), dir.path().join("link")).unwrap();
+    fs::rename(dir.path().join("link"), store).unwrap();
+    until("the take-over", || run("cluster health").status.success());
+    let read = run("consume t --from-beginning -n 2").stdout;
+    assert_eq!(read, [record(0), record(1)].concat().as_bytes());
+}
+
+#[test]
 fn consume_warns_once_of_a_missing_object_and_continues_when_it_returns() {
     let dir = tempfile::tempdir().unwrap();
     let node = with_remote_record(dir.path());

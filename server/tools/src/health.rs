@@ -252,6 +252,14 @@ async fn losses(
                 "has stopped tiering, and its log says why",
             ),
             (LossAlert::RemoteGap, "lacks records in tiered storage"),
+            (
+                LossAlert::AwaitsStore,
+                "has not yet compared its logs with tiered storage",
+            ),
+            (
+                LossAlert::AwaitsController,
+                "uploads nothing until the controller records it, and its log says why",
+            ),
         ] {
             let names = alerts.iter().filter(|(_, it)| **it == alert);
             let mut names: Vec<String> = names.map(|(name, _)| name.to_string()).collect();

@@ -5,7 +5,10 @@ use std::{
     sync::Arc,
 };
 
-use ottla_core::{log::remote::check, replica::loss_alerts};
+use ottla_core::{
+    log::remote::{check, ledger::Ledger},
+    replica::loss_alerts,
+};
 use ottla_io::{Disk, Io};
 use ottla_wire::{
     ErrorCode, Str,
@@ -28,7 +31,12 @@ pub async fn handle<I: Io>(
     // Version 1 has no tagged fields.
     let wants_alerts =
         context.api_version >= 2 && request.topics.as_ref().is_some_and(Vec::is_empty);
-    let alerts = wants_alerts.then(|| loss_alerts::field(&broker.storage.loss_alerts()));
+    let alerts = wants_alerts.then(|| {
+        let mut alerts = broker.storage.loss_alerts();
+        let image = broker.metadata.cache.image();
+        alerts.retain(|_, it| loss_alerts::is_reported(*it, Ledger::of(&image)));
+        loss_alerts::field(&alerts)
+    });
     let mut fields = Vec::from_iter(alerts.flatten());
     if check::text(&request.unknown_tagged_fields).is_some()
         && let Some(remote) = broker.storage.remote()
