@@ -18,6 +18,7 @@ use super::features;
 use super::image::{ConfigMap, ConfigResource, MetadataImage, ResourceType};
 use super::security::SecurityChange;
 use super::topics::{PartitionImage, TopicImage};
+use crate::log::remote::ledger;
 
 /// Why a record is inconsistent with the records before it. The log is corrupt, or was written by
 /// an unsupported version.
@@ -374,6 +375,10 @@ impl MetadataImage {
             name: record.resource_name.detach(),
         };
         delta.configs.insert(resource.clone());
+        if record.name.as_str() == ledger::COPIED {
+            // Like a default, the mark is part of every partition's configuration.
+            delta.configs.insert(ConfigResource::broker_default());
+        }
         let key = String::from(record.name.as_str());
         let before = self.set_config(
             resource.clone(),

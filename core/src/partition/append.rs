@@ -175,8 +175,7 @@ impl Partition {
         {
             return Err(AppendError::WrongLeaderEpoch { expected, current });
         }
-        if self.log.log_end() < self.config.remote.uploaded_end && self.awaits_manifest() {
-            // The store has records at these offsets. The log will continue after them.
+        if self.may_reuse_remote_offset() {
             return Err(AppendError::Storage);
         }
         // As in Kafka, `min.insync.replicas` is capped at the replica count. Otherwise a topic with

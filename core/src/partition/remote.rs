@@ -46,6 +46,13 @@ pub enum RemoteInput {
     },
     /// The stored manifest lacks uploaded records. The disk may have their only copy.
     Rebuilding,
+    /// The leader has read where the remote log ends.
+    Compared {
+        /// The leader epoch.
+        epoch: i32,
+        /// The first offset that the store does not have.
+        stored_end: i64,
+    },
 }
 
 /// What a replica needs from the store.
@@ -74,6 +81,8 @@ pub(super) struct Remote {
     awaits_controller: bool,
     /// The store may lack objects of the manifest, so local retention waits for the next one.
     is_rebuilding: bool,
+    /// The leader epoch and the end of the last [`RemoteInput::Compared`].
+    compared: Option<(i32, i64)>,
     /// Tiered storage was switched since the leader's task last reported.
     is_switched: bool,
     /// The last unclean election that this log has been checked for.
@@ -156,6 +165,19 @@ impl Partition {
         self.config.remote.is_readable()
             && self.replication.is_leader()
             && self.manifest().is_none()
+    }
+
+    /// Whether the store may have a record at the offset that this leader would assign next. One of
+    /// the two records would have to be given up.
+    pub(super) fn may_reuse_remote_offset(&self) -> bool {
+        let (config, log_end) = (&self.config.remote, self.log.log_end());
+        match self.remote.compared {
+            _ if !config.is_readable() || !self.replication.is_leader() => false,
+            _ if log_end < config.uploaded_end && self.awaits_manifest() => true,
+            Some((epoch, stored_end)) if epoch == self.replication.epoch() => log_end < stored_end,
+            _ if self.committed_manifest().is_some() => false,
+            _ => config.is_restored || log_end < config.uploaded_end,
+        }
     }
 
     /// The log for the manager of `epoch`. `None` unless that task is still current.
@@ -283,8 +305,13 @@ impl Partition {
         match input {
             RemoteInput::Committed(manifest) => self.on_manifest(now, manifest, out),
             RemoteInput::Rebuilding => self.remote.is_rebuilding = true,
-            RemoteInput::Stopped(epoch, _) | RemoteInput::Advance { epoch, .. }
+            RemoteInput::Stopped(epoch, _)
+            | RemoteInput::Advance { epoch, .. }
+            | RemoteInput::Compared { epoch, .. }
                 if self.remote_task() != Some(RemoteTask::Lead(epoch)) => {}
+            RemoteInput::Compared { epoch, stored_end } => {
+                self.remote.compared = Some((epoch, stored_end));
+            }
             RemoteInput::Unrecorded(readable) => {
                 let stopped = RemoteInput::Stopped(readable.leader_epoch(), Some(readable));
                 self.on_remote_input(now, stopped, out);

@@ -130,6 +130,10 @@ impl Node {
     }
 
     async fn produce(&self, offset: i64) {
+        assert_eq!(self.try_produce(offset).await, (ErrorCode::None, offset));
+    }
+
+    async fn try_produce(&self, offset: i64) -> (ErrorCode, i64) {
         let mut batch = BatchBuilder::new();
         batch
             .push(timestamp(offset), None, Some(&value(offset)))
@@ -137,10 +141,8 @@ impl Node {
         let response: ProduceResponse = self
             .call(ApiKey::Produce, 9, &produce_request_for("t", batch.build()))
             .await;
-        assert_eq!(
-            response.responses[0].partition_responses[0].base_offset,
-            offset
-        );
+        let result = &response.responses[0].partition_responses[0];
+        (result.error_code.into(), result.base_offset)
     }
 
     async fn list(&self, timestamp: i64) -> Result<i64, ErrorCode> {
@@ -438,8 +440,17 @@ fn restored_node_only_reads_the_store_and_continues_after_its_records_once_it_ta
             "ottla.remote.storage.url=file://{}/data-remote",
             dir.display()
         );
+        let rejected = (ErrorCode::KafkaStorageError, -1);
+        let mistyped = format!("{url}s");
+        let node = Node::start(&io, &backup, &[ENABLED, &mistyped])
+            .await
+            .unwrap();
+        assert_eq!(node.try_produce(RECORDS).await, rejected);
+        node.stop().await;
+
         let node = Node::start(&io, &backup, &[ENABLED, &url]).await.unwrap();
         node.until(async || node.list(-2).await.is_ok()).await;
+        assert_eq!(node.try_produce(RECORDS).await, rejected);
         node.assert_serves(0..RECORDS).await;
         node.take_over("true").await;
         node.until(async || node.list(-1).await == Ok(end) && node.list(-2).await.is_ok())

@@ -34,6 +34,9 @@ pub struct RemoteConfig {
     pub(crate) period: Option<i64>,
     /// The partition's uploaded end in the ledger, when its leader or ISR last changed.
     pub(crate) uploaded_end: i64,
+    /// The cluster is a copy, or has taken its store over since the partition's last session. The
+    /// store may then have records beyond `uploaded_end`.
+    pub(crate) is_restored: bool,
     /// Whether this replica is in neither the ISR nor the ELR.
     pub(crate) is_out_of_sync: bool,
 }

@@ -38,7 +38,7 @@ pub const ACCEPT_LOSS: &str = "accept-loss";
 pub const KEEP_STORE: &str = "keep-store";
 
 pub(super) const CLAIM: &str = "ottla.tiering.claim";
-pub(super) const COPIED: &str = "ottla.tiering.copied";
+pub(crate) const COPIED: &str = "ottla.tiering.copied";
 pub(super) const COPIED_DISK: &str = "ottla.tiering.copied.";
 pub(super) const DISK: &str = "ottla.tiering.disk.";
 pub(super) const LOG: &str = "ottla.tiering.log.";
@@ -132,6 +132,9 @@ impl<'a> Ledger<'a> {
             config.mode = RemoteMode::Deleting;
         }
         let entry = config.is_readable().then(|| self.entry(partition));
+        config.is_restored = entry
+            .as_ref()
+            .is_some_and(|it| self.is_copied() || it.generation < self.claim().generation);
         let entry = entry.filter(|it| it.period == config.period());
         config.uploaded_end = entry.map_or(0, |it| it.end);
     }

@@ -132,6 +132,8 @@ pub struct RemoteLogManager {
     is_provisional: bool,
     /// The log end offset, if it was below the remote one when the session started.
     lagging_end: Option<i64>,
+    /// See [`RemoteLogManager::take_stored_end`].
+    stored_end: Option<i64>,
     /// Objects are read once, however often the start of a session is repeated.
     inspected: BTreeMap<SegmentId, Inspected>,
 }
@@ -154,6 +156,7 @@ impl RemoteLogManager {
             has_ledger: false,
             is_provisional: false,
             lagging_end: None,
+            stored_end: None,
             inspected: BTreeMap::new(),
         }
     }
@@ -191,6 +194,13 @@ impl RemoteLogManager {
             return None;
         };
         (self.lagging_end.is_none() && local.delete_before == 0).then(|| Arc::new(next.clone()))
+    }
+
+    /// Where the remote log ends, once after each comparison that has shown it. The driver passes
+    /// it to the partition before it performs the action.
+    #[doc(hidden)]
+    pub fn take_stored_end(&mut self) -> Option<i64> {
+        self.stored_end.take()
     }
 
     /// Decides what to do next.
@@ -385,9 +395,17 @@ impl RemoteLogManager {
             start.adopt(known);
         }
         match start.finish(local) {
-            Verdict::Stop(stop, readable) => Action::Stop(stop, readable),
+            Verdict::Stop {
+                stop,
+                readable,
+                stored_end,
+            } => {
+                self.stored_end = stored_end;
+                Action::Stop(stop, readable)
+            }
             Verdict::RaiseEpoch(epoch) => Action::RaiseEpoch(epoch),
             Verdict::Start(entry, next) => {
+                self.stored_end = Some(next.end());
                 self.uploading.clear();
                 self.uploaded.clear();
                 (self.next_sequence, self.garbage) = (0, Vec::new());

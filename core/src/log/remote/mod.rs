@@ -14,6 +14,7 @@
 //! Safety rules:
 //! - Only sealed, synced segments below the last stable offset are uploaded.
 //! - Nothing is written to a store whose owner does not match the ledger.
+//! - A leader assigns no offset that the store has. In a restored cluster it reads the store first.
 //! - A local segment is deleted only after a committed manifest and the ledger cover it.
 //! - A manifest is replaced only if it is unchanged, and never by a leader of an earlier epoch.
 //! - An object is deleted only after a commit that makes it impossible to refer to it again.

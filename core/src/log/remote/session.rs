@@ -34,8 +34,13 @@ pub struct Found {
 
 /// The result of the comparison.
 pub(super) enum Verdict {
-    /// The remote records that the leader may serve meanwhile, if they are known.
-    Stop(Stop, Option<Arc<Manifest>>),
+    Stop {
+        stop: Stop,
+        /// The remote records that the leader may serve meanwhile, if they are known.
+        readable: Option<Arc<Manifest>>,
+        /// The end of all remote records, if it is known.
+        stored_end: Option<i64>,
+    },
     RaiseEpoch(i32),
     /// Record the entry, and then commit the manifest.
     Start(Entry, Manifest),
@@ -56,6 +61,8 @@ pub(super) struct Start {
     is_recorded: bool,
     /// Neither the ledger nor the store knows a log that has already left the disk.
     is_unknown: bool,
+    /// The stored manifest is missing or outdated, so it does not show where the remote log ends.
+    is_incomplete: bool,
     /// The log start offset, if it does not come from the manifest's writer.
     own_start: i64,
     /// The offsets that were uploaded, and that the manifest lacks.
@@ -118,6 +125,7 @@ impl Start {
             has_records,
             is_recorded,
             is_unknown: is_absent && !is_recorded,
+            is_incomplete: is_recorded && (is_absent || manifest.end() < entry.end && !is_later),
             own_start: match is_absent || manifest.log_start > stored_start {
                 true => manifest.log_start.min(log.log_end()),
                 false => 0,
@@ -220,14 +228,19 @@ impl Start {
     }
 
     fn stop(mut self, stop: Stop, end: i64) -> Verdict {
+        let is_wrong_store = matches!(stop, Stop::WrongStore | Stop::OtherCluster);
+        let stored_end = (!is_wrong_store && !self.is_incomplete).then(|| self.manifest.end());
         let mut segments = self.manifest.segments.iter().filter(|_| self.is_foreign);
         let foreign = segments.find(|it| it.id.session > self.entry.sessions.1);
         let end = foreign.map_or(end, |it| it.start.min(end));
         self.manifest.truncate(end);
         self.manifest.leader_epoch = self.leader_epoch;
-        let is_wrong_store = matches!(stop, Stop::WrongStore | Stop::OtherCluster)
-            || self.is_unknown && self.manifest.segments.is_empty();
-        Verdict::Stop(stop, (!is_wrong_store).then(|| Arc::new(self.manifest)))
+        let is_unknown = is_wrong_store || self.is_unknown && self.manifest.segments.is_empty();
+        Verdict::Stop {
+            stop,
+            readable: (!is_unknown).then(|| Arc::new(self.manifest)),
+            stored_end,
+        }
     }
 
     pub(super) fn finish(mut self, local: &LocalLog<'_>) -> Verdict {

@@ -20,9 +20,9 @@ pub enum Stop {
     OtherCluster,
     /// The controllers run on copied files.
     #[error(
-        "this cluster was copied or restored, so it only reads the store. If the original no \
-         longer exists, run `ottla tiered take-over`; otherwise give this one its own store with \
-         `ottla tiered copy`"
+        "this cluster was copied or restored, so it only reads the store, and rejects writes at \
+         offsets that the store may have. If the original no longer exists, run \
+         `ottla tiered take-over`; otherwise give this one its own store with `ottla tiered copy`"
     )]
     CopiedCluster,
     /// The store's owner or a manifest is from another history of this cluster.

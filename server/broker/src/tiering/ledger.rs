@@ -75,6 +75,14 @@ pub(super) async fn report_disk<I: Io>(
     let identity = identity.map_err(|error| format!("{}: {error}", path.display()))?;
     let disk = Change::Disk(settings.node_id, metadata.raft.directory_id(), identity);
     metadata.controller.set_disk(disk.clone());
+    if settings.cluster.is_none() && Ledger::of(&metadata.cache.image()).reveals_copy(&disk) {
+        // A standalone node already leads its partitions. They need the mark before any append.
+        let request = metadata
+            .controller
+            .ledger_request(std::slice::from_ref(&disk));
+        let marked = metadata.controller.submit(request).await;
+        marked.map_err(|error| format!("cannot record that this node is a copy: {error}"))?;
+    }
     let (io, metadata) = (io.clone(), metadata.clone());
     storage.spawn_background("remote-disk-report", async move {
         let mut published = metadata.cache.subscribe();

@@ -7,7 +7,7 @@ use ottla_wire::metadata::{MetadataRecord, RemoveTopicRecord};
 use super::*;
 use crate::{
     log::remote::{
-        Found, Stop,
+        Found, RemoteConfig, Stop,
         changes::{self, Change},
         claim::{self, Access, Intent, Owner, Step, Terms},
         deleted::{self, DeletedTopics, Outcome},
@@ -122,6 +122,26 @@ impl Cluster {
                 action => manager.step(monotonic, self.perform(action, fixture, bucket)),
             }
         }
+    }
+
+    /// What a new leader learns about the end of the remote log.
+    fn stored_end(&mut self, fixture: &Fixture, bucket: &mut Bucket) -> Option<i64> {
+        let mut manager = RemoteLogManager::new(self.epoch, 0, Duration::from_secs(1));
+        loop {
+            match manager.next_action(Now::default(), &self.local_log(fixture)) {
+                Action::Stop(..) | Action::Record(_) => return manager.take_stored_end(),
+                action => manager.step(Instant(0), self.perform(action, fixture, bucket)),
+            }
+        }
+    }
+
+    fn is_restored(&self) -> bool {
+        let mut config = RemoteConfig {
+            mode: RemoteMode::Copying,
+            ..Default::default()
+        };
+        Ledger::of(&self.image).configure(KEY, &mut config);
+        config.is_restored
     }
 
     fn elect(&mut self, epoch: i32) {
@@ -397,6 +417,37 @@ fn take_over_of_a_copy_continues_under_another_controller() {
     );
     assert!(cluster.access(&mut owner).claim().is_some());
     assert_eq!(Ledger::of(&cluster.image).outcome(&report), Some(true));
+}
+
+#[test]
+fn restored_leader_learns_the_remote_end_only_from_a_complete_manifest_in_its_store() {
+    let (mut original, mut bucket, mut own) = (Cluster::new(1), Bucket::default(), log_of(7));
+    original.lead(&log_of(1), &mut bucket, 0);
+    let outdated = bucket.store.manifest.clone();
+    offload(&mut original, &mut own, &mut bucket);
+    let mut restored = original.clone();
+    restored.submit(Change::Disk(1, Uuid::ZERO, 2));
+    restored.elect(1);
+    original.lead(&log_of(20), &mut bucket, 0);
+    let end = bucket.store.manifest().end();
+    assert!(end > 7 && restored.is_restored() && !original.is_restored());
+    assert_eq!(restored.stored_end(&own, &mut bucket), Some(end));
+    assert_eq!(restored.stored_end(&own, &mut Bucket::default()), None);
+    for manifest in [None, outdated] {
+        let mut damaged = bucket.clone();
+        damaged.store.manifest = manifest;
+        assert_eq!(restored.stored_end(&own, &mut damaged), None);
+    }
+
+    restored.take_over(Terms::Plain);
+    assert_eq!(
+        restored.clone().stored_end(&own, &mut Bucket::default()),
+        None
+    );
+    assert_eq!(restored.stored_end(&own, &mut bucket), Some(end));
+    assert!(restored.is_restored());
+    assert_eq!(restored.lead(&own, &mut bucket, 0), Action::Advance(7, end));
+    assert!(!restored.is_restored());
 }
 
 #[test]

@@ -215,6 +215,9 @@ impl<I: Io> Job<I> {
             if manager.is_rebuilding() {
                 self.send(RemoteInput::Rebuilding);
             }
+            if let Some(stored_end) = manager.take_stored_end() {
+                self.send(RemoteInput::Compared { epoch, stored_end });
+            }
             let (input, has_succeeded) = match action {
                 Action::Upload(started) => {
                     uploads = Some((started.len(), self.start_uploads(started)));
