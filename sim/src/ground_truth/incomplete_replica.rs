@@ -11,7 +11,7 @@ use std::{
 };
 
 use ottla::{broker::Broker, quorum::METADATA_PARTITION_DIR};
-use ottla_wire::Uuid;
+use ottla_wire::{Uuid, records::HEADER_LEN};
 
 use super::{Cluster, MetadataHolders, Partitions, premature_claim};
 use crate::{
@@ -261,8 +261,8 @@ fn disk_holds(
 struct Scan {
     /// The bytes of the complete batches.
     length: usize,
-    /// The position and the first bytes of the last batch: its base offset, length, epoch and CRC.
-    last: Option<(usize, [u8; 21])>,
+    /// The position and the header of the last batch. A torn write may have left any part of it.
+    last: Option<(usize, [u8; HEADER_LEN])>,
     end: i64,
     /// The first offset of each leader epoch.
     epochs: Vec<(i64, i32)>,
@@ -270,7 +270,7 @@ struct Scan {
 
 impl Scan {
     fn update(&mut self, bytes: &[u8]) {
-        let is_intact = |(at, start): (usize, [u8; 21])| bytes[at..].starts_with(&start);
+        let is_intact = |(at, start): (usize, [u8; HEADER_LEN])| bytes[at..].starts_with(&start);
         if bytes.len() < self.length || !self.last.is_none_or(is_intact) {
             *self = Self::default();
         }
@@ -345,5 +345,21 @@ mod tests {
         without_offset[last..last + 8].fill(0);
         assert_eq!(after(&without_offset), (2, Some(1)));
         assert_eq!(after(&[]), (0, None));
+    }
+
+    #[test]
+    fn scan_reads_a_torn_header_again_once_it_is_rewritten() {
+        let mut batch = BatchBuilder::new().leader_epoch(4);
+        for _ in 0..3 {
+            batch.push(0, None, Some(b"record")).unwrap();
+        }
+        let whole = batch.build();
+        for kept in 0..HEADER_LEN {
+            let (mut scan, mut torn) = (Scan::default(), whole.to_vec());
+            torn[kept..].fill(0);
+            scan.update(&torn);
+            scan.update(&whole);
+            assert_eq!((scan.end, scan.epoch_of(2)), (3, Some(4)), "{kept}");
+        }
     }
 }
