@@ -43,6 +43,7 @@ mod identity;
 mod invariants;
 pub(crate) mod leadership;
 mod leases;
+mod ledger_requests;
 mod names;
 mod partitions;
 mod placement;

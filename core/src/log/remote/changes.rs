@@ -98,7 +98,7 @@ impl Change {
 
 /// Puts the active controller's own [`Change::Disk`] before any changes in `fields`, so that a
 /// copied cluster records nothing before it is recognised. Without one, it removes them.
-pub fn guard(fields: &mut [RawTaggedField], disk: Option<&Change>) {
+pub(crate) fn guard(fields: &mut [RawTaggedField], disk: Option<&Change>) {
     for field in fields.iter_mut().filter(|it| it.tag == CHANGES_TAG) {
         let data = disk.map(|it| [it.line().as_bytes(), &field.data].concat());
         field.data = data.unwrap_or_default().into();

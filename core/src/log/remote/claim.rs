@@ -20,7 +20,7 @@ use alloc::{format, vec::Vec};
 
 use bytes::Bytes;
 
-use super::{Stop, format::words, ledger::Ledger};
+use super::{Stop, changes::Change, format::words, ledger::Ledger};
 use crate::time::Timestamp;
 
 /// The time between the timestamp in a formatted directory and the creation of its file.
@@ -229,6 +229,36 @@ pub enum Step {
     Record(Claim),
     /// Replace the `owner` object if it is unchanged.
     Write(Owner),
+}
+
+/// Why a [`Step`] must be decided again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle<'a> {
+    /// Another broker may have written the owner since it was read. A claim that builds on the
+    /// earlier one would never match the store again.
+    ClaimChanged,
+    /// The token may be the original's until the ledger has this report of the node's files.
+    Unreported(&'a Change),
+}
+
+impl Step {
+    /// What prevents this step. `before` is the claim from before the owner was read, and `disk`
+    /// identifies the node's files if it is a controller.
+    #[must_use]
+    pub fn obstacle<'a>(
+        self,
+        ledger: Ledger<'_>,
+        before: Claim,
+        disk: Option<&'a Change>,
+    ) -> Option<Obstacle<'a>> {
+        match self {
+            Self::Done(_) => None,
+            Self::Record(_) => (ledger.claim() != before).then_some(Obstacle::ClaimChanged),
+            Self::Write(_) => disk
+                .filter(|it| ledger.outcome(it) != Some(true))
+                .map(Obstacle::Unreported),
+        }
+    }
 }
 
 /// Applies the module's table. `ledger` must be read after `owner`.

@@ -4,10 +4,11 @@ use std::{io, path::Path, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use ottla_core::{
+    controller::Request,
     log::remote::{
         Entry, PartitionKey, Stop,
         changes::{self, CHANGES_MAX, Change},
-        claim::{self, Access, Intent, Owner, Step},
+        claim::{self, Access, Intent, Obstacle, Owner, Step},
         ledger::Ledger,
         names,
     },
@@ -33,7 +34,7 @@ const METADATA_LAG: Duration = Duration::from_millis(300);
 const CLAIM_STEPS_MAX: usize = 10;
 
 async fn send<I: Io>(metadata: &Metadata<I>, changes: &[Change]) {
-    let request = metadata.controller.ledger_request(changes);
+    let request = Request::for_ledger(metadata.cache.node_id(), changes);
     // Only the metadata shows the result.
     let _ = metadata.controller.submit(request).await;
 }
@@ -77,9 +78,7 @@ pub(super) async fn report_disk<I: Io>(
     metadata.controller.set_disk(disk.clone());
     if settings.cluster.is_none() && Ledger::of(&metadata.cache.image()).reveals_copy(&disk) {
         // A standalone node already leads its partitions. They need the mark before any append.
-        let request = metadata
-            .controller
-            .ledger_request(std::slice::from_ref(&disk));
+        let request = Request::for_ledger(metadata.cache.node_id(), std::slice::from_ref(&disk));
         let marked = metadata.controller.submit(request).await;
         marked.map_err(|error| format!("cannot record that this node is a copy: {error}"))?;
     }
@@ -197,10 +196,13 @@ impl<I: Io> LedgerClient<I> {
                 intent,
                 self.io.random_u64(),
             );
+            let disk = self.metadata.controller.disk();
+            let obstacle = step.obstacle(Ledger::of(&cache.image()), before, disk);
+            if let Some(Obstacle::Unreported(disk)) = obstacle {
+                self.submit(disk).await?;
+            }
             match step {
-                // Another broker may have written the owner since it was read. A claim that builds
-                // on the earlier one would never match the store again.
-                Step::Record(_) if Ledger::of(&cache.image()).claim() != before => {}
+                _ if obstacle.is_some() => {}
                 Step::Done(
                     access @ Access::Refused(
                         Stop::OtherCopy | Stop::OtherCluster | Stop::WrongStore,
@@ -227,13 +229,6 @@ impl<I: Io> LedgerClient<I> {
                     }
                 }
                 Step::Write(owner) => {
-                    // The token may be the original's, if the ledger has not seen these files yet.
-                    if let Some(disk) = self.metadata.controller.disk()
-                        && outcome(&self.metadata, disk) != Some(true)
-                    {
-                        self.submit(disk).await?;
-                        continue;
-                    }
                     store
                         .put_if(names::OWNER, owner.encode(), version.as_ref())
                         .await?;

@@ -6,10 +6,11 @@ use ottla_wire::metadata::{MetadataRecord, RemoveTopicRecord};
 
 use super::*;
 use crate::{
+    controller::Request,
     log::remote::{
         Found, RemoteConfig, Stop,
         changes::{self, Change},
-        claim::{self, Access, Intent, Owner, Step, Terms},
+        claim::{self, Access, Intent, Obstacle, Owner, Step, Terms},
         deleted::{self, DeletedTopics, Outcome},
         ledger::Ledger,
     },
@@ -399,6 +400,55 @@ fn controller_records_a_change_only_if_it_knows_that_its_files_are_the_original_
         let partition = cluster.image.partition_by_id(KEY.0, 0).unwrap();
         assert_eq!(partition.leader_epoch, expected);
     }
+}
+
+#[test]
+fn copy_is_marked_before_a_registration_and_before_a_request_for_a_take_over() {
+    for mut request in [
+        Request::TakeIn(Box::default()),
+        Request::AlterConfigs(Default::default()),
+        Request::IncrementalAlterConfigs(Default::default()),
+    ] {
+        let mut cluster = Cluster::new(1);
+        cluster.access(&mut None);
+        let [original, copy] = [1, 2].map(|it| Change::Disk(1, Uuid::ZERO, it));
+        let ledger = Ledger::of(&cluster.image);
+        assert!(request.guard(ledger, Some(&original)).is_none());
+        let Some(Request::AlterPartition { request: first, .. }) =
+            request.guard(ledger, Some(&copy))
+        else {
+            panic!("{request:?}");
+        };
+        for record in ledger.decide(&first.unknown_tagged_fields, 1).unwrap() {
+            cluster.apply(&record);
+        }
+        let ledger = Ledger::of(&cluster.image);
+        assert!(ledger.is_copied() && request.guard(ledger, Some(&copy)).is_none());
+    }
+}
+
+#[test]
+fn token_is_written_only_from_reported_files_and_recorded_only_for_an_unchanged_claim() {
+    let (mut cluster, mut owner) = (Cluster::new(1), None);
+    let held = cluster.access(&mut owner).claim().unwrap();
+    let announce = claim::decide(Ledger::of(&cluster.image), owner, Intent::Renew, 7);
+    assert_eq!(
+        announce.obstacle(Ledger::of(&cluster.image), held, None),
+        None
+    );
+    cluster.claim_step(&mut owner, Intent::Renew);
+    let ledger = Ledger::of(&cluster.image);
+    assert_eq!(
+        announce.obstacle(ledger, held, None),
+        Some(Obstacle::ClaimChanged)
+    );
+    let write = claim::decide(ledger, owner, Intent::Read, 7);
+    let [original, copy] = [1, 2].map(|it| Change::Disk(1, Uuid::ZERO, it));
+    assert_eq!(write.obstacle(ledger, held, Some(&original)), None);
+    assert_eq!(
+        write.obstacle(ledger, held, Some(&copy)),
+        Some(Obstacle::Unreported(&copy))
+    );
 }
 
 #[test]

@@ -14,13 +14,10 @@ use ottla_core::{
     controller::{ProducerIdBlock, Request, RequestError, Response},
     expiry::ReportedTimes,
     limits::CONTROLLER_REQUESTS_WAITING_MAX,
-    log::remote::{
-        changes::{self, Change},
-        ledger::Ledger,
-    },
+    log::remote::{changes::Change, ledger::Ledger},
 };
 use ottla_io::Io;
-use ottla_wire::{ErrorCode, RawTaggedField, messages::AlterPartitionRequest};
+use ottla_wire::{ErrorCode, RawTaggedField};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 pub(crate) use self::forward::FORWARD_TIMEOUT;
@@ -160,35 +157,12 @@ impl<I: Io> ControllerClient<I> {
         }
     }
 
-    /// The request that carries these changes of the tiered storage ledger.
-    pub(crate) fn ledger_request(&self, changes: &[Change]) -> Request {
-        Request::AlterPartition {
-            request: AlterPartitionRequest {
-                broker_id: self.cache.node_id(),
-                unknown_tagged_fields: vec![changes::field(changes)],
-                ..Default::default()
-            },
-            with_epochs: true,
-        }
-    }
-
     async fn call(&self, mut request: Request) -> Result<Response, RequestError> {
-        match (&mut request, self.disk()) {
-            (Request::AlterPartition { request, .. }, disk) => {
-                changes::guard(&mut request.unknown_tagged_fields, disk);
-            }
-            // A copy is marked before its brokers start, and before a take-over is requested from
-            // it, which the mark would cancel.
-            (
-                Request::TakeIn(_) | Request::AlterConfigs(_) | Request::IncrementalAlterConfigs(_),
-                Some(disk),
-            ) if Ledger::of(&self.cache.image()).reveals_copy(disk) => {
-                let report = self.ledger_request(std::slice::from_ref(disk));
-                let event = ControllerEvent::Request(report, oneshot::channel().0);
-                let sent = self.requests.send(event).await;
-                sent.map_err(|_| RequestError::not_controller())?;
-            }
-            _ => {}
+        let first = request.guard(Ledger::of(&self.cache.image()), self.disk());
+        if let Some(first) = first {
+            let event = ControllerEvent::Request(first, oneshot::channel().0);
+            let sent = self.requests.send(event).await;
+            sent.map_err(|_| RequestError::not_controller())?;
         }
         let median = self.median_time(&mut request);
         let (sender, response) = oneshot::channel();
