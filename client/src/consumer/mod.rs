@@ -30,6 +30,7 @@
 pub mod assignor;
 mod commits;
 mod config;
+mod epochs;
 mod errors;
 pub(crate) mod fetched;
 mod fetcher;

@@ -9,6 +9,7 @@ use ottla_core::time::Instant;
 use ottla_wire::{Str, Uuid};
 
 use super::{
+    epochs::ReadEpochs,
     errors::Errors,
     fetched::Fetched,
     member::Member,
@@ -27,6 +28,8 @@ pub(super) struct PartitionState {
     pub(super) next_version: u64,
     /// The offset after the last returned record, and that record's leader epoch.
     pub(super) position: Option<(i64, i32)>,
+    /// The epochs before the position, since the last seek or reset.
+    epochs: ReadEpochs,
     /// The next offset to fetch. `fetch_epoch` is the preceding record's leader epoch, or -1.
     pub(super) fetch_offset: i64,
     pub(super) fetch_epoch: i32,
@@ -77,6 +80,7 @@ impl PartitionState {
             version,
             next_version: version,
             position: None,
+            epochs: ReadEpochs::default(),
             fetch_offset: 0,
             fetch_epoch: -1,
             reset: None,
@@ -125,12 +129,14 @@ impl PartitionState {
     /// Like [`Self::move_to`], but clears the topic ID: the application may know of a recreation.
     pub(super) fn seek(&mut self, offset: i64, epoch: i32) {
         self.move_to(offset.max(0), epoch);
+        self.epochs.truncate(0);
         self.topic_id = Uuid::ZERO;
     }
 
     pub(super) fn move_to(&mut self, offset: i64, epoch: i32) {
         self.lookup = PositionLookup::default();
         self.position = Some((offset, epoch));
+        self.epochs.truncate(if epoch < 0 { 0 } else { offset });
         self.fetch_offset = offset;
         self.fetch_epoch = epoch;
         self.buffered = 0;
@@ -329,7 +335,13 @@ impl State {
                 kept.push_back((version, fetched));
                 continue;
             }
+            let first = out.len();
             let (offset, epoch, result) = fetched.take(max - out.len(), out);
+            let taken = out[first..]
+                .iter()
+                .map(|it| (it.offset.saturating_add(1), it.leader_epoch));
+            let from = p.position.map_or(offset, |it| it.0);
+            p.epochs.advance(from, taken.chain([(offset, epoch)]));
             p.position = Some((offset, epoch));
             if let Err((fault, next)) = result {
                 // The error repeats until the application seeks. The new version invalidates
@@ -382,6 +394,7 @@ impl State {
             return;
         };
         p.version = version;
+        let (end, epoch) = p.epochs.shared((end, epoch));
         if position <= end {
             p.move_to(position, position_epoch.min(epoch));
         } else if may_reset {
@@ -469,6 +482,24 @@ mod tests {
         state.diverged(&partition, (7, 2), true);
         assert_eq!(state.partitions[&partition].position, Some((7, 2)));
         assert_eq!(state.errors.next(&state.partitions), None);
+    }
+
+    #[test]
+    fn records_of_an_epoch_that_a_longer_log_lacks_are_read_again() {
+        let (mut state, partition) = reading((24, 3), (24, 3));
+        let p = state.partitions.get_mut(&partition).unwrap();
+        p.epochs.advance(0, [(16, 0), (24, 3)].into_iter());
+        state.diverged(&partition, (41, 1), false);
+        let error = state.errors.next(&state.partitions);
+        assert!(matches!(
+            error,
+            Some(ConsumerError::LogTruncated {
+                diverged_at: 16,
+                ..
+            })
+        ));
+        state.diverged(&partition, (41, 1), true);
+        assert_eq!(state.partitions[&partition].position, Some((16, 0)));
     }
 
     #[test]
