@@ -169,7 +169,9 @@ impl Partition {
 
     /// Whether the store may have a record at the offset that this leader would assign next. One of
     /// the two records would have to be given up.
-    pub(super) fn may_reuse_remote_offset(&self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_reuse_remote_offset(&self) -> bool {
         let (config, log_end) = (&self.config.remote, self.log.log_end());
         match self.remote.compared {
             _ if !config.is_readable() || !self.replication.is_leader() => false,

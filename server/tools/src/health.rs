@@ -254,7 +254,7 @@ async fn losses(
             (LossAlert::RemoteGap, "lacks records in tiered storage"),
             (
                 LossAlert::AwaitsStore,
-                "has not yet compared its logs with tiered storage",
+                "has not yet compared its logs with tiered storage, and may reject writes",
             ),
             (
                 LossAlert::AwaitsController,

@@ -34,6 +34,10 @@ const DAMAGED: i64 = -2;
 /// the stores is therefore recorded.
 const WRITER_BITS: i64 = (1 << 24) - 1;
 
+/// A token lacks this bit if the store was taken over without proof that the cluster's logs are
+/// there. Later tokens of that store keep the mark.
+const PROVEN: i64 = 1 << 62;
+
 /// The contents of the `owner` object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Owner {
@@ -136,6 +140,11 @@ impl Claim {
     #[must_use]
     pub fn is_provisional(&self) -> bool {
         self.terms == Terms::Provisional
+    }
+
+    /// Whether the store may be another than the one to which the cluster has uploaded.
+    pub(super) fn is_unproven(&self) -> bool {
+        self.token & PROVEN == 0
     }
 
     /// Whether the operator waits for a broker to take the store over.
@@ -265,7 +274,7 @@ impl Step {
 #[must_use]
 pub fn decide(ledger: Ledger<'_>, owner: Option<Owner>, intent: Intent, random: u64) -> Step {
     let (mut claim, seen) = (ledger.claim(), owner.map_or(ABSENT, |it| it.token));
-    let random = (random >> 1 | 1 << 62).cast_signed();
+    let random = (random >> 1 | 1 << 61).cast_signed() | PROVEN;
     let is_related = owner.is_some_and(|it| it.store == claim.store);
     let is_announced = claim.phase == Phase::Announced && !ledger.is_copied();
     let is_requested = claim.phase == Phase::TakeOverRequested;
@@ -303,6 +312,7 @@ pub fn decide(ledger: Ledger<'_>, owner: Option<Owner>, intent: Intent, random: 
     } else if intent != Intent::Renew {
         return Step::Done(Access::Owned(claim));
     }
+    let is_proven = !ledger.has_logs() || is_related && (seen == RELEASED || seen & PROVEN != 0);
     Step::Record(Claim {
         version: claim.version + 1,
         store: if claim.store == 0 {
@@ -312,7 +322,7 @@ pub fn decide(ledger: Ledger<'_>, owner: Option<Owner>, intent: Intent, random: 
         },
         phase: Phase::Announced,
         previous: seen,
-        token: random & !WRITER_BITS,
+        token: random & !WRITER_BITS & !PROVEN | if is_proven { PROVEN } else { 0 },
         ..claim
     })
 }

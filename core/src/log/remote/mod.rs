@@ -44,6 +44,7 @@ mod restore;
 mod session;
 mod stop;
 mod sweep;
+mod tail;
 
 pub use crate::compat::remote_topics as topics;
 

@@ -5,7 +5,8 @@
 //! | the cluster does not own the store | stop | |
 //! | the manifest has a session that the ledger lacks, or a later leader epoch | stop | raise the leader epoch, and continue |
 //! | tiered storage was disabled since | give up all remote records | the same; those of another copy only with `--accept-loss` |
-//! | the manifest is missing or outdated | adopt the objects that it lacks | the same |
+//! | the manifest is missing or outdated | adopt the objects that it lacks | the same, and those beyond the ledger's end |
+//! | a store that had no owner has nothing of the partition | | stop, except with `--accept-loss` |
 //! | uploaded records are in no object | stop | with `--accept-loss`, continue with a gap |
 //! | the leader's log is a prefix of the remote one | continue after the remote records | the same |
 //! | the leader has other records than the store | stop, except after an unclean election | with `--accept-loss`, truncate the remote log; with `--keep-store`, continue after it |
@@ -18,8 +19,13 @@ use super::{
     claim::{Access, Terms},
     entry::EVERYTHING,
     names,
+    tail::Tail,
 };
-use crate::marks;
+use crate::{log::Log, marks};
+
+/// A log that starts again in an empty store skips this many sessions. The manifest of its earlier
+/// store is then recognised, although that may have later sessions than the ledger had.
+const NEW_STORE_SESSIONS: u32 = 1 << 20;
 
 /// What a replica has read about its partition.
 #[derive(Clone, Debug)]
@@ -55,6 +61,8 @@ pub(super) struct Start {
     leader_epoch: i32,
     is_foreign: bool,
     is_disabled: bool,
+    /// Whether the store has no manifest.
+    is_absent: bool,
     /// Whether the stored manifest has segments.
     has_records: bool,
     /// Whether the entry describes this manifest. Release cb0bf6a7 recorded none.
@@ -72,6 +80,11 @@ pub(super) struct Start {
     gaps: Vec<Range<i64>>,
     /// The objects that may fill a gap, newest last. `None` before the listing.
     candidates: Option<Vec<(SegmentId, i64)>>,
+    tail: Tail,
+    /// The end of the manifest before the first object of the tail was adopted.
+    tail_start: Option<i64>,
+    /// The last session that has an object in the tail.
+    tail_session: u32,
 }
 
 impl Start {
@@ -134,6 +147,10 @@ impl Start {
             needed_end,
             gaps: manifest.gaps(needed_end).collect(),
             candidates: None,
+            tail: Tail::default(),
+            tail_start: None,
+            tail_session: 0,
+            is_absent,
             entry,
             manifest,
         }
@@ -159,8 +176,25 @@ impl Start {
         }
     }
 
+    /// Whether the store may have uploads that neither the ledger nor the manifest knows.
+    fn may_have_tail(&self) -> bool {
+        !self.is_disabled
+            && (self.is_take_over() || self.access == Access::Refused(Stop::CopiedCluster))
+    }
+
+    /// Whether a take-over has found no trace of this cluster or of the partition's recorded log.
+    fn is_empty_store(&self) -> bool {
+        self.is_take_over()
+            && self.access.claim().is_some_and(|it| it.is_unproven())
+            && self.is_recorded
+            && self.is_absent
+            && !self.is_disabled
+            && self.manifest.segments.is_empty()
+    }
+
     pub(super) fn needs_listing(&self) -> bool {
-        self.candidates.is_none() && !self.gaps.is_empty() && self.refusal().is_none()
+        self.candidates.is_none()
+            && (self.may_have_tail() || !self.gaps.is_empty() && self.refusal().is_none())
     }
 
     pub(super) fn on_listed(&mut self, names: &[String]) {
@@ -176,6 +210,10 @@ impl Start {
             self.gaps = self.manifest.gaps(self.needed_end).collect();
         }
         let (first, last) = self.entry.sessions;
+        if self.may_have_tail() {
+            self.tail = Tail::new(&objects, last.max(self.manifest.sessions.1));
+            self.tail_session = self.tail.last_session();
+        }
         objects.retain(|(id, _)| id.session >= first && (id.session <= last || !self.is_recorded));
         // The new session must not use the name of any of them.
         self.entry.sessions.1 = objects.last().map_or(last, |it| it.0.session.max(last));
@@ -194,7 +232,9 @@ impl Start {
     /// its objects come first.
     pub(super) fn next_candidate(&mut self) -> Option<(SegmentId, i64)> {
         loop {
-            let candidate = self.candidates.as_mut()?.pop()?;
+            let Some(candidate) = self.candidates.as_mut()?.pop() else {
+                return self.tail.take_next(self.manifest.end());
+            };
             if self.gap_at(candidate.1).is_some() {
                 return Some(candidate);
             }
@@ -204,10 +244,38 @@ impl Start {
     pub(super) fn adopt(&mut self, (segment, epochs): &Inspected) {
         let valid_end = self.entry.valid_end(segment.id.session);
         let gap = self.gap_at(segment.start);
-        if gap.is_some_and(|it| it.start < segment.end.min(valid_end)) {
-            self.manifest.insert(*segment, epochs, valid_end);
-            self.gaps = self.manifest.gaps(self.needed_end).collect();
+        if gap.is_none() && segment.start == self.manifest.end() {
+            self.tail_start.get_or_insert(segment.start);
+            self.tail.follow(segment.id.session);
+        } else if gap.is_none_or(|it| it.start >= segment.end.min(valid_end)) {
+            return;
         }
+        self.manifest.insert(*segment, epochs, valid_end);
+        self.gaps = self.manifest.gaps(self.needed_end).collect();
+    }
+
+    /// Keeps the tail only if the leader lacks its records. Otherwise it consists of uncommitted
+    /// uploads, which their writer may be deleting.
+    fn settle_tail(&mut self, log: &Log) {
+        let Some(start) = self.tail_start else { return };
+        match self.shared_end(log) < self.manifest.end() {
+            true => self.is_foreign |= self.tail_session > self.entry.sessions.1,
+            false => self.manifest.truncate(start),
+        }
+    }
+
+    /// The offset from which the leader's records may differ from the store's.
+    fn shared_end(&self, log: &Log) -> i64 {
+        // Two copies of a cluster use the same epochs for different records.
+        let mut epochs = log
+            .epochs()
+            .entries()
+            .iter()
+            .filter(|_| self.is_take_over());
+        let own = epochs.find(|it| it.epoch > self.entry.leader_epoch);
+        let end = self.manifest.divergence(log);
+        own.map_or(end, |it| it.start_offset.min(end))
+            .max(self.own_start)
     }
 
     /// Uploads start again at the first missing object whose records are still on the disk.
@@ -220,16 +288,22 @@ impl Start {
     }
 
     /// The first uploaded records that no object has, unless the operator has accepted that.
-    fn missing(&self) -> Option<Stop> {
-        let Range { start, end } = self.expected;
-        let mut gaps = self.gaps.iter();
-        let gap = gaps.find(|it| it.start.max(start) < it.end.min(end))?;
-        (!self.takes_over_on(Terms::AcceptLoss)).then_some(Stop::Missing(gap.start, gap.end))
+    fn missing(&self, log_end: i64) -> Option<Stop> {
+        let (Range { start, end }, stored_end) = (self.expected.clone(), self.manifest.end());
+        let mut gaps = self.gaps.iter().cloned();
+        let gap = gaps.find(|it| it.start.max(start) < it.end.min(end));
+        let gap =
+            gap.or_else(|| Some(stored_end..self.tail.first_from(log_end.max(stored_end + 1))?));
+        let stop = gap.map(|it| Stop::Missing(it.start, it.end));
+        stop.or(self.is_empty_store().then_some(Stop::EmptyStore))
+            .filter(|_| !self.takes_over_on(Terms::AcceptLoss))
     }
 
     fn stop(mut self, stop: Stop, end: i64) -> Verdict {
         let is_wrong_store = matches!(stop, Stop::WrongStore | Stop::OtherCluster);
-        let stored_end = (!is_wrong_store && !self.is_incomplete).then(|| self.manifest.end());
+        let last = self.tail.last_start().map_or(0, |it| it + 1);
+        let stored_end =
+            (!is_wrong_store && !self.is_incomplete).then(|| self.manifest.end().max(last));
         let mut segments = self.manifest.segments.iter().filter(|_| self.is_foreign);
         let foreign = segments.find(|it| it.id.session > self.entry.sessions.1);
         let end = foreign.map_or(end, |it| it.start.min(end));
@@ -245,11 +319,12 @@ impl Start {
 
     pub(super) fn finish(mut self, local: &LocalLog<'_>) -> Verdict {
         let (log, is_take_over) = (local.log, self.is_take_over());
+        self.settle_tail(log);
         if log.log_end() >= self.entry.end {
             self.refill_from(log.log_start());
         }
-        let mut shared_end = self.manifest.divergence(log).max(self.own_start);
-        if let Some(stop) = self.refusal().or_else(|| self.missing()) {
+        let shared_end = self.shared_end(log);
+        if let Some(stop) = self.refusal().or_else(|| self.missing(log.log_end())) {
             return self.stop(stop, shared_end.min(log.log_start()));
         }
         // Clients may have seen the other copy's epochs.
@@ -259,13 +334,6 @@ impl Start {
             .saturating_add(self.is_foreign.into());
         if is_take_over && self.leader_epoch < least_epoch {
             return Verdict::RaiseEpoch(self.manifest.leader_epoch.saturating_add(1));
-        }
-        if is_take_over {
-            // Two copies of a cluster use the same epochs for different records.
-            let mut epochs = log.epochs().entries().iter();
-            let own = epochs.find(|it| it.epoch > self.entry.leader_epoch);
-            shared_end =
-                shared_end.min(own.map_or(i64::MAX, |it| it.start_offset.max(self.own_start)));
         }
         let accepts_loss = self.takes_over_on(Terms::AcceptLoss);
         // A leader that skips ahead loses its leadership, so its successors must do the same.
@@ -279,9 +347,10 @@ impl Start {
                 .access
                 .claim()
                 .is_some_and(|it| it.terms == Terms::KeepStore);
+        let is_prefix = shared_end == log.log_end() && !self.is_earlier_store();
+        self.entry.sessions.1 = self.next_session();
         let (manifest, entry) = (&mut self.manifest, &mut self.entry);
-        entry.sessions.1 = entry.sessions.1.max(manifest.sessions.1).saturating_add(1);
-        let is_prefix = (shared_end == log.log_end() || keeps_store)
+        let is_prefix = (is_prefix || keeps_store)
             && log.log_end() < manifest.end()
             && self.gaps.iter().all(|it| it.end <= log.log_start());
         if let Some(last) = manifest.segments.last_mut().filter(|_| is_prefix) {
@@ -303,6 +372,26 @@ impl Start {
             entry.truncate(shared_end);
         }
         self.begin(log.log_start())
+    }
+
+    /// Whether the log has continued in another store since this manifest was written.
+    fn is_earlier_store(&self) -> bool {
+        let later_sessions = self
+            .entry
+            .sessions
+            .1
+            .saturating_sub(self.manifest.sessions.1);
+        self.is_take_over() && !self.is_absent && later_sessions > NEW_STORE_SESSIONS / 2
+    }
+
+    fn next_session(&self) -> u32 {
+        let last = self.entry.sessions.1.max(self.manifest.sessions.1);
+        let step = if self.is_empty_store() {
+            NEW_STORE_SESSIONS
+        } else {
+            1
+        };
+        last.max(self.tail_session).saturating_add(step)
     }
 
     fn begin(self, local_start: i64) -> Verdict {

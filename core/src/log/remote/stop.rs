@@ -46,6 +46,13 @@ pub enum Stop {
          `ottla tiered take-over --accept-loss`"
     )]
     Missing(i64, i64),
+    /// A store that had no `owner` object of this cluster has nothing of the partition either.
+    #[error(
+        "the store has nothing of this partition, and may be the wrong one: correct \
+         ottla.remote.storage.url, and run `ottla tiered take-over` again. If the earlier store is \
+         lost, run it with --accept-loss"
+    )]
+    EmptyStore,
     /// The manifest cannot be decoded.
     #[error("the partition's manifest is unreadable: restore it, or delete it to have it rebuilt")]
     DamagedManifest,

@@ -1,5 +1,7 @@
 //! Copied clusters, wrong stores and restored manifests, with the ledger of a real image.
 
+mod restores;
+
 use alloc::boxed::Box;
 
 use ottla_wire::metadata::{MetadataRecord, RemoveTopicRecord};
@@ -470,37 +472,6 @@ fn take_over_of_a_copy_continues_under_another_controller() {
 }
 
 #[test]
-fn restored_leader_learns_the_remote_end_only_from_a_complete_manifest_in_its_store() {
-    let (mut original, mut bucket, mut own) = (Cluster::new(1), Bucket::default(), log_of(7));
-    original.lead(&log_of(1), &mut bucket, 0);
-    let outdated = bucket.store.manifest.clone();
-    offload(&mut original, &mut own, &mut bucket);
-    let mut restored = original.clone();
-    restored.submit(Change::Disk(1, Uuid::ZERO, 2));
-    restored.elect(1);
-    original.lead(&log_of(20), &mut bucket, 0);
-    let end = bucket.store.manifest().end();
-    assert!(end > 7 && restored.is_restored() && !original.is_restored());
-    assert_eq!(restored.stored_end(&own, &mut bucket), Some(end));
-    assert_eq!(restored.stored_end(&own, &mut Bucket::default()), None);
-    for manifest in [None, outdated] {
-        let mut damaged = bucket.clone();
-        damaged.store.manifest = manifest;
-        assert_eq!(restored.stored_end(&own, &mut damaged), None);
-    }
-
-    restored.take_over(Terms::Plain);
-    assert_eq!(
-        restored.clone().stored_end(&own, &mut Bucket::default()),
-        None
-    );
-    assert_eq!(restored.stored_end(&own, &mut bucket), Some(end));
-    assert!(restored.is_restored());
-    assert_eq!(restored.lead(&own, &mut bucket, 0), Action::Advance(7, end));
-    assert!(!restored.is_restored());
-}
-
-#[test]
 fn restored_cluster_adopts_later_records_or_keeps_them_for_a_week_after_a_take_over() {
     let (mut original, mut bucket) = (Cluster::new(1), Bucket::default());
     original.lead(&log_of(7), &mut bucket, 0);
@@ -657,6 +628,12 @@ fn copy_of_a_cluster_without_a_ledger_uploads_but_deletes_nothing_before_a_take_
     };
     let mut manager = RemoteLogManager::new(0, 1, Duration::from_secs(1));
     manager.step(Instant(0), Input::Found(Box::new(unclaimed)));
+    let list = manager.next_action(Now::default(), &cluster.local_log(&fixture));
+    assert_eq!(list, Action::List);
+    manager.step(
+        Instant(0),
+        Input::Listed(bucket.store.objects.keys().cloned().collect()),
+    );
     let idle = manager.next_action(Now::default(), &cluster.local_log(&fixture));
     assert!(matches!(idle, Action::Stop(Stop::CopiedCluster, Some(_))));
     let Step::Record(first) = claim::decide(Ledger::of(&cluster.image), None, Intent::Write, 7)

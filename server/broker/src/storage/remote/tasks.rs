@@ -333,6 +333,9 @@ impl<I: Io> Job<I> {
         }
         if previous != self.stop {
             tracing::error!(partition = %self.partition.name(), "tiering has stopped: {stop}");
+            if self.partition.query(|it| Ok(it.may_reuse_remote_offset())) == Ok(true) {
+                tracing::error!(partition = %self.partition.name(), "writes are rejected meanwhile, because the store may have records at their offsets");
+            }
         }
         let directory = names::partition_directory(self.key);
         self.remote

@@ -1,0 +1,139 @@
+//! A restored cluster finds every record that its original has uploaded since the backup.
+
+use super::*;
+
+#[test]
+fn restored_leader_learns_the_remote_end_only_from_a_complete_manifest_in_its_store() {
+    let (mut original, mut bucket, mut own) = (Cluster::new(1), Bucket::default(), log_of(7));
+    original.lead(&log_of(1), &mut bucket, 0);
+    let outdated = bucket.store.manifest.clone();
+    offload(&mut original, &mut own, &mut bucket);
+    let mut restored = original.clone();
+    restored.submit(Change::Disk(1, Uuid::ZERO, 2));
+    restored.elect(1);
+    original.lead(&log_of(20), &mut bucket, 0);
+    let end = bucket.store.manifest().end();
+    assert!(end > 7 && restored.is_restored() && !original.is_restored());
+    assert_eq!(restored.stored_end(&own, &mut bucket), Some(end));
+    assert_eq!(restored.stored_end(&own, &mut Bucket::default()), None);
+    for manifest in [None, outdated] {
+        let mut damaged = bucket.clone();
+        damaged.store.manifest = manifest;
+        assert_eq!(restored.stored_end(&own, &mut damaged), None);
+    }
+
+    restored.take_over(Terms::Plain);
+    assert_eq!(
+        restored.clone().stored_end(&own, &mut Bucket::default()),
+        None
+    );
+    assert_eq!(restored.stored_end(&own, &mut bucket), Some(end));
+    assert!(restored.is_restored());
+    assert_eq!(restored.lead(&own, &mut bucket, 0), Action::Advance(7, end));
+    assert!(!restored.is_restored());
+}
+
+/// The cluster from a backup at offset `end`, the store after the original has written 20 records
+/// and has had `restarts`, and the manifest from the time of the backup.
+fn restored_at(end: usize, restarts: usize) -> (Cluster, Bucket, Option<Bytes>) {
+    let (mut original, mut bucket) = (Cluster::new(1), Bucket::default());
+    original.lead(&log_of(end), &mut bucket, 0);
+    let (mut restored, outdated) = (original.clone(), bucket.store.manifest.clone());
+    for _ in 0..=restarts {
+        original.lead(&log_of(20), &mut bucket, 0);
+    }
+    restored.submit(Change::Disk(1, Uuid::ZERO, 2));
+    restored.elect(1);
+    (restored, bucket, outdated)
+}
+
+#[test]
+fn take_over_adopts_the_later_objects_that_a_manifest_lacks() {
+    for (backup, is_deleted) in (0..9).flat_map(|it| [(it, false), (it, true)]) {
+        let (mut restored, mut bucket, outdated) = restored_at(backup, 0);
+        let (end, mut own) = (bucket.store.manifest().end(), log_of(backup));
+        bucket.store.manifest = outdated.filter(|_| !is_deleted);
+        assert_eq!(
+            restored.stored_end(&own, &mut bucket),
+            (!is_deleted).then_some(end)
+        );
+        restored.take_over(Terms::Plain);
+        let mut adopted = bucket.clone();
+        assert_eq!(
+            restored.clone().lead(&own, &mut adopted, 10),
+            Action::Advance(backup as i64, end)
+        );
+        assert_eq!(adopted.store.read_all(), sealed_batches(&log_of(20)));
+        append(&mut own, 1, 30);
+        let action = restored.lead(&own, &mut bucket, 10);
+        assert!(
+            matches!(action, Action::Stop(Stop::Diverged(_), _)),
+            "{action:?}"
+        );
+    }
+}
+
+#[test]
+fn later_objects_behind_a_gap_are_given_up_only_if_the_loss_is_accepted() {
+    let (mut restored, mut bucket, outdated) = restored_at(1, 0);
+    let lost = bucket.store.manifest().segments()[1];
+    bucket.store.objects.remove(&lost.name());
+    bucket.store.manifest = outdated;
+    restored.take_over(Terms::Plain);
+    let (gap, own) = (lost.offsets(), log_of(1));
+    let action = restored.lead(&own, &mut bucket, 10);
+    assert!(matches!(action, Action::Stop(Stop::Missing(from, to), _) if (from..to) == gap));
+    restored.take_over(Terms::AcceptLoss);
+    assert_eq!(
+        restored.lead(&own, &mut bucket, 0),
+        Action::Advance(1, gap.start)
+    );
+}
+
+#[test]
+fn take_over_of_a_mistyped_store_replaces_no_record() {
+    for restarts in 0..3 {
+        let (mut restored, mut bucket, _) = restored_at(0, restarts);
+        let (end, mut own, mut wrong) =
+            (bucket.store.manifest().end(), log_of(0), Bucket::default());
+        for terms in [Terms::Plain, Terms::Plain, Terms::KeepStore] {
+            restored.take_over(terms);
+            assert!(matches!(
+                restored.lead(&own, &mut wrong, 0),
+                Action::Stop(Stop::EmptyStore, _)
+            ));
+            assert_eq!(restored.stored_end(&own, &mut wrong), None);
+            restored.claim_step(&mut wrong.owner, Intent::Renew);
+            restored.access(&mut wrong.owner);
+        }
+        let mut corrected = restored.clone();
+        corrected.take_over(Terms::Plain);
+        assert_eq!(
+            corrected.lead(&own, &mut bucket.clone(), 0),
+            Action::Advance(0, end)
+        );
+
+        restored.take_over(Terms::AcceptLoss);
+        append(&mut own, 1, 7);
+        offload(&mut restored, &mut own, &mut wrong);
+        own.log.advance_log_start(7, 7, &mut Vec::new()).unwrap();
+        restored.take_over(Terms::Plain);
+        let action = restored.lead(&own, &mut bucket, 0);
+        assert!(
+            matches!(action, Action::Stop(Stop::Diverged(_), _)),
+            "{action:?}"
+        );
+    }
+}
+
+#[test]
+fn partition_that_is_created_or_tiered_after_a_take_over_does_not_wait_for_the_store() {
+    let mut cluster = Cluster::new(1);
+    cluster.take_over(Terms::Plain);
+    cluster.access(&mut None);
+    assert!(!cluster.is_restored());
+    cluster.elect(1);
+    assert!(cluster.is_restored());
+    cluster.apply(&Ledger::of(&cluster.image).on_switched(KEY.0, true).unwrap());
+    assert!(!cluster.is_restored());
+}
