@@ -201,6 +201,24 @@ fn diverging_record_is_uncommitted_if_two_members_of_its_isr_lack_it() {
 }
 
 #[test]
+fn diverging_record_may_be_committed_if_only_a_restored_leader_lacks_it() {
+    let (restored, empty, follower) = (log(&[0]), log(&[]), log(&[1]));
+    let replicas = [(0, &restored, 2), (1, &empty, 1), (2, &follower, 1)];
+    let candidates = replicas.map(|(id, log, last_isr_epoch)| Candidate {
+        id,
+        knowledge: Knowledge::Log(log),
+        was_complete: id == 0,
+        is_last_leader: id == 0,
+        has_last_epoch: false,
+        has_rejoin_epoch: false,
+        last_isr_epoch,
+        in_isr_after: Some(0),
+        is_electable: true,
+    });
+    assert_eq!(choose(&candidates, 1, None), None);
+}
+
+#[test]
 fn stale_tail_does_not_restore_deleted_records() {
     use Knowledge::*;
     let (current, stale) = (
