@@ -256,7 +256,7 @@ impl Start {
 
     /// Keeps the tail only if the leader lacks its records. Otherwise it consists of uncommitted
     /// uploads, which their writer may be deleting.
-    fn settle_tail(&mut self, log: &Log) {
+    fn keep_tail_if_needed(&mut self, log: &Log) {
         let Some(start) = self.tail_start else { return };
         match self.shared_end(log) < self.manifest.end() {
             true => self.is_foreign |= self.tail_session > self.entry.sessions.1,
@@ -319,7 +319,7 @@ impl Start {
 
     pub(super) fn finish(mut self, local: &LocalLog<'_>) -> Verdict {
         let (log, is_take_over) = (local.log, self.is_take_over());
-        self.settle_tail(log);
+        self.keep_tail_if_needed(log);
         if log.log_end() >= self.entry.end {
             self.refill_from(log.log_start());
         }
