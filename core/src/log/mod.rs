@@ -100,6 +100,8 @@ pub struct Log {
     log_end: i64,
     written: i64,
     epochs: LeaderEpochs,
+    /// The epoch before those that this replica has started at that offset as a leader.
+    preceding_epoch: Option<EpochEntry>,
     producers: Producers,
     /// Offsets of the producer snapshot files that exist.
     snapshots: BTreeSet<i64>,
@@ -144,6 +146,7 @@ impl Log {
             log_end: start,
             written: start,
             epochs: LeaderEpochs::default(),
+            preceding_epoch: None,
             producers: Producers::default(),
             snapshots: BTreeSet::new(),
             undo: VecDeque::new(),
@@ -254,10 +257,24 @@ impl Log {
     /// Starts `epoch` at the log end offset, for a new leader that has not appended yet. Returns
     /// whether the epoch cache changed.
     pub fn assign_epoch(&mut self, epoch: i32) -> bool {
+        let start_offset = self.log_end;
+        let latest = self.epochs.latest().filter(|it| it.epoch < epoch);
+        let known = self
+            .preceding_epoch
+            .filter(|it| it.start_offset == start_offset);
+        self.preceding_epoch = known.or(latest.map(|it| EpochEntry { start_offset, ..it }));
         self.epochs.assign(EpochEntry {
             epoch,
-            start_offset: self.log_end,
+            start_offset,
         })
+    }
+
+    /// The epoch of the last record, if all records are deleted and a leader's epoch without
+    /// records has replaced it in the cache. Unclean recovery compares the log by it.
+    pub(crate) fn deleted_epoch(&self) -> Option<EpochEntry> {
+        let is_emptied = self.log_start == self.log_end && self.log_end > 0;
+        self.preceding_epoch
+            .filter(|it| is_emptied && it.start_offset == self.log_end)
     }
 
     /// Whether the log holds no batch at all, not even below the log start offset.
@@ -295,11 +312,13 @@ impl Log {
         self.log_start = offset;
     }
 
-    /// The effect that checkpoints the leader epochs.
+    /// The effect that checkpoints the leader epochs. [`Self::deleted_epoch`] has the same start
+    /// offset as the entry after it, so Kafka and earlier releases drop it when they load the file.
     pub(crate) fn epochs_effect(&self) -> Effect {
+        let entries = [self.deleted_epoch().as_slice(), self.epochs.entries()].concat();
         Effect::Replace {
             file: FileName::LeaderEpochCheckpoint,
-            contents: checkpoint::format_epochs(self.epochs.entries()),
+            contents: checkpoint::format_epochs(&entries),
         }
     }
 

@@ -109,6 +109,7 @@ impl Log {
         self.undo.clear();
         self.forget_missing_from(i64::MIN, out);
         self.recent.clear();
+        self.preceding_epoch = None;
         if self.epochs.truncate_from_end(i64::MIN) {
             out.push(self.epochs_effect());
         }
@@ -282,6 +283,7 @@ impl Truncation {
         log.log_start = log.log_start.min(self.offset);
         log.recent.clear();
         log.forget_missing_from(self.offset, out);
+        log.preceding_epoch = None;
         if log.epochs.truncate_from_end(self.offset) {
             out.push(log.epochs_effect());
         }

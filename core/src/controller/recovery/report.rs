@@ -61,7 +61,11 @@ impl LogSummary {
     pub(crate) fn of(partition: &Partition, has_led: bool) -> Self {
         let offsets = partition.offsets();
         let (start, end) = (offsets.log_start, offsets.log_end);
-        let entries = partition.log().epochs().entries();
+        let deleted = partition.log().deleted_epoch();
+        let entries = match deleted.as_slice() {
+            [] => partition.log().epochs().entries(),
+            deleted => deleted,
+        };
         // A former leader has an entry for its epoch even if it appended nothing.
         let count = entries.partition_point(|it| it.start_offset < end || start == end && end > 0);
         let entries = entries[count.saturating_sub(EPOCHS_MAX)..count].iter();

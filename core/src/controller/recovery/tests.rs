@@ -312,3 +312,17 @@ fn records_that_an_unclean_election_gave_up_do_not_replace_later_ones() {
         assert_eq!(winner_after(Some(1), &replicas, complete, 2), Some(0));
     }
 }
+
+#[test]
+fn tail_wins_over_an_emptied_log_only_if_it_continues_the_deleted_records() {
+    use Knowledge::*;
+    let (tail, restored) = (log(&[0; 5]), log(&[0; 3]));
+    for (epoch, expected) in [(0, Some(0)), (1, None)] {
+        let mut emptied = log_from(&[0; 3], 3);
+        emptied.epochs.push((epoch, 3));
+        assert_eq!(
+            winner(&[Log(&tail), Log(&restored), Log(&emptied)], 3, 1),
+            expected
+        );
+    }
+}

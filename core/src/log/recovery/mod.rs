@@ -60,7 +60,7 @@ use self::{
 };
 use super::{
     Effect, FileName, Log, LogConfig, ProducerEntry, Segment, checkpoint, derived,
-    epochs::LeaderEpochs,
+    epochs::{EpochEntry, LeaderEpochs},
     fingerprints::{Fingerprint, Fingerprints},
     missing::{Evidence, Gap},
     read::{Damage, Damaged},
@@ -203,6 +203,8 @@ pub struct Recovery {
     directory: Directory,
     segments: Vec<RecoveringSegment>,
     epochs: LeaderEpochs,
+    /// See [`Log::deleted_epoch`].
+    deleted_epoch: Option<EpochEntry>,
     /// Where the first epoch on file starts. It advances with the log start offset.
     first_epoch_start: i64,
     /// Whether the main pass reads the leader epochs from all segments.
@@ -307,6 +309,7 @@ impl Recovery {
             directory,
             segments: Vec::new(),
             epochs: LeaderEpochs::default(),
+            deleted_epoch: None,
             first_epoch_start: 0,
             rebuilds_epochs: false,
             epochs_changed: false,
@@ -455,7 +458,17 @@ impl Recovery {
                     self.first_epoch_start = entries.first().map_or(0, |it| it.start_offset);
                     self.seeks_anchor = !self.clean && !entries.is_empty();
                     self.epochs = LeaderEpochs::new(entries.iter().copied());
-                    self.epochs_changed = self.epochs.entries() != entries;
+                    let kept = match entries[..] {
+                        [deleted, own]
+                            if deleted.start_offset == own.start_offset
+                                && deleted.epoch < own.epoch =>
+                        {
+                            self.deleted_epoch = Some(deleted);
+                            &entries[1..]
+                        }
+                        _ => &entries[..],
+                    };
+                    self.epochs_changed = self.epochs.entries() != kept;
                 }
                 Err(_) => self.discard_epochs(),
             }
@@ -468,7 +481,7 @@ impl Recovery {
     }
 
     fn discard_epochs(&mut self) {
-        self.epochs = LeaderEpochs::default();
+        (self.epochs, self.deleted_epoch) = (LeaderEpochs::default(), None);
         (self.rebuilds_epochs, self.epochs_changed) = (true, true);
         self.drop_anchor();
     }

@@ -553,6 +553,7 @@ impl Recovery {
             log_end,
             written: log_end,
             epochs: core::mem::take(&mut self.epochs),
+            preceding_epoch: self.deleted_epoch.filter(|_| !cut_epochs),
             producers,
             snapshots,
             undo: VecDeque::new(),

@@ -286,3 +286,34 @@ fn log_whose_records_are_all_deleted_keeps_its_epoch_across_restarts() {
         );
     }
 }
+
+#[test]
+fn emptied_log_keeps_the_epoch_of_its_last_record_through_its_own_leaderships() {
+    for leads_first in [false, true] {
+        let mut fixture = topic(0, 31);
+        let last = fixture.log.epochs().epoch_for_offset(30).unwrap();
+        if leads_first {
+            fixture.log.assign_epoch(last + 1);
+            assert_eq!(fixture.log.deleted_epoch(), None);
+        }
+        fixture
+            .log
+            .advance_log_start(31, 31, &mut fixture.pending)
+            .unwrap();
+        fixture.log.assign_epoch(last + 2);
+        fixture.pending.push(fixture.log.epochs_effect());
+        fixture.write();
+        let text = alloc::format!("0\n2\n{last} 31\n{} 31\n", last + 2);
+        assert_eq!(
+            fixture.disk.bytes("leader-epoch-checkpoint"),
+            text.as_bytes()
+        );
+        for clean in [false, true] {
+            let mut log = fixture.recover(31, 31, clean).unwrap().log;
+            assert_eq!(log.epochs(), fixture.log.epochs());
+            log.assign_epoch(last + 3);
+            let deleted = log.deleted_epoch().map(|it| (it.epoch, it.start_offset));
+            assert_eq!(deleted, Some((last, 31)));
+        }
+    }
+}
