@@ -113,7 +113,7 @@ async fn find<I: Io>(client: &Client<I>, inner: &Inner, unresolved: &Unresolved)
     for partition in fresh {
         match (committed.get(&partition), reset) {
             (Some(committed), _) => update_if_current(inner, unresolved, &partition, |p| {
-                p.move_to(committed.offset, committed.leader_epoch.unwrap_or(-1));
+                p.start_at(committed.offset, committed.leader_epoch.unwrap_or(-1));
                 None
             }),
             (None, Some(spec)) => {

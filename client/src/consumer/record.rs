@@ -90,7 +90,8 @@ pub enum ConsumerError {
         partition: TopicPartition,
         /// The consumer's position.
         position: i64,
-        /// The first offset at which the leader's log differs from the consumed records.
+        /// The first offset at which the leader's log is known to differ from the consumed records.
+        /// A committed offset has the epoch of only the last record before it.
         diverged_at: i64,
     },
     /// A request to the partition leader failed.

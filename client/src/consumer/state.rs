@@ -126,11 +126,18 @@ impl PartitionState {
         self.topic_id
     }
 
-    /// Like [`Self::move_to`], but clears the topic ID: the application may know of a recreation.
+    /// Like [`Self::start_at`], but clears the topic ID: the application may know of a recreation.
     pub(super) fn seek(&mut self, offset: i64, epoch: i32) {
-        self.move_to(offset.max(0), epoch);
-        self.epochs.truncate(0);
+        self.start_at(offset.max(0), epoch);
         self.topic_id = Uuid::ZERO;
+    }
+
+    /// Moves to a saved position. Of the records before it, only the last one's epoch is known.
+    pub(super) fn start_at(&mut self, offset: i64, epoch: i32) {
+        self.move_to(offset, epoch);
+        self.epochs.truncate(0);
+        self.epochs
+            .advance(offset.max(1) - 1, std::iter::once((offset, epoch)));
     }
 
     pub(super) fn move_to(&mut self, offset: i64, epoch: i32) {
@@ -500,6 +507,31 @@ mod tests {
         ));
         state.diverged(&partition, (41, 1), true);
         assert_eq!(state.partitions[&partition].position, Some((16, 0)));
+    }
+
+    #[test]
+    fn saved_position_is_truncated_if_a_longer_log_lacks_its_epoch() {
+        for (saved, leader, diverged_at) in [
+            ((24, 3), (41, 1), Some(23)),
+            ((24, 3), (9, 1), Some(9)),
+            ((24, 3), (24, 3), None),
+            ((24, -1), (41, 1), None),
+            ((0, 3), (41, 1), None),
+        ] {
+            let (mut state, partition) = reading((0, -1), (0, -1));
+            state
+                .partitions
+                .get_mut(&partition)
+                .unwrap()
+                .start_at(saved.0, saved.1);
+            state.diverged(&partition, leader, false);
+            let expected = diverged_at.map(|diverged_at| ConsumerError::LogTruncated {
+                partition,
+                position: saved.0,
+                diverged_at,
+            });
+            assert_eq!(state.errors.next(&state.partitions), expected);
+        }
     }
 
     #[test]
