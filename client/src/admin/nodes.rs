@@ -137,17 +137,19 @@ impl<I: Io> Admin<I> {
     }
 
     /// Has a broker of the last metadata response read its object store. `None` if it has no
-    /// store, or does not support the check.
+    /// store, or does not support the check. Success has those of `topics` that only another copy
+    /// of the cluster has tiered.
     #[doc(hidden)]
     pub async fn check_object_store(
         &self,
         broker: i32,
-    ) -> Result<Option<Result<(), String>>, AdminError> {
+        topics: &[String],
+    ) -> Result<Option<Result<Vec<String>, String>>, AdminError> {
         let request = |version: i16| DescribeLogDirsRequest {
             topics: Some(Vec::new()),
             // Version 1 has no tagged fields.
             unknown_tagged_fields: Vec::from_iter(
-                (version >= 2).then(|| check::field(String::new())),
+                (version >= 2).then(|| check::field(topics.join("\n"))),
             ),
         };
         // The broker's timeout must expire before the client's, or the cause is lost.
@@ -156,7 +158,8 @@ impl<I: Io> Admin<I> {
         let (_, response) = call.await?;
         BrokerError::check(response.error_code, None)?;
         let text = check::text(&response.unknown_tagged_fields);
-        Ok(text.map(|it| it.is_empty().then_some(()).ok_or_else(|| it.to_owned())))
+        let found = check::untiered(&response.unknown_tagged_fields);
+        Ok(text.map(|it| it.is_empty().then_some(found).ok_or_else(|| it.to_owned())))
     }
 
     /// Adds a running controller to the voter set (KIP-853). `directory_id` identifies its metadata

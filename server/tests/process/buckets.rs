@@ -183,18 +183,28 @@ fn record(offset: u8) -> String {
     format!("{offset:0700}\n")
 }
 
+const QUICK_TIERING: [&str; 3] = [
+    ENABLED,
+    "remote.log.manager.task.interval.ms=20",
+    "log.retention.check.interval.ms=20",
+];
+
+const CREATE: &str =
+    "topic create t -p 1 -c local.retention.bytes=1 -c internal.segment.bytes=1024";
+
+fn succeed(node: &Process, line: &str) {
+    let output = tool(node, line).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
 /// Starts a node whose topic `t` has two records. The first is only in the store.
 fn with_remote_record(dir: &Path) -> Process {
-    let settings = [
-        ENABLED,
-        "remote.log.manager.task.interval.ms=20",
-        "log.retention.check.interval.ms=20",
-    ];
-    let node = Process::start(&dir.join("data"), broker::free_port(), &settings);
-    let create = "topic create t -p 1 -c remote.storage.enable=true -c local.retention.bytes=1 \
-                  -c internal.segment.bytes=1024";
-    let created = tool(&node, create).output().unwrap();
-    assert!(created.status.success(), "{created:?}");
+    let node = Process::start(&dir.join("data"), broker::free_port(), &QUICK_TIERING);
+    succeed(&node, &format!("{CREATE} -c remote.storage.enable=true"));
+    upload_record(dir, node)
+}
+
+fn upload_record(dir: &Path, node: Process) -> Process {
     for offset in 0..2 {
         fs::write(dir.join("input"), record(offset)).unwrap();
         let input = fs::File::open(dir.join("input")).unwrap();
@@ -251,6 +261,45 @@ fn restored_node_is_unhealthy_until_its_take_over_has_reached_the_store() {
     until("the take-over", || run("cluster health").status.success());
     let read = run("consume t --from-beginning -n 2").stdout;
     assert_eq!(read, [record(0), record(1)].concat().as_bytes());
+}
+
+#[test]
+fn take_over_names_a_topic_that_was_tiered_after_the_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, copy] = ["data", "copy"].map(|it| dir.path().join(it));
+    let start = |data| Process::start(data, broker::free_port(), &QUICK_TIERING);
+    let enable = "config set remote.storage.enable=true --topic t";
+    let node = start(&data);
+    // Topic `t` is not in the first request.
+    (0..9).for_each(|it| succeed(&node, &format!("topic create plain{it} -p 1")));
+    succeed(&node, CREATE);
+    assert!(node.terminate().success());
+    let copied = Command::new("cp").arg("-a").args([&data, &copy]).status();
+    assert!(copied.unwrap().success());
+    let node = start(&data);
+    succeed(&node, enable);
+    assert!(upload_record(dir.path(), node).terminate().success());
+    fs::rename(
+        dir.path().join("data-remote"),
+        dir.path().join("copy-remote"),
+    )
+    .unwrap();
+
+    let node = start(&copy);
+    let run = |line| tool(&node, line).output().unwrap();
+    let refused = run("tiered take-over --yes");
+    let message = String::from_utf8_lossy(&refused.stderr);
+    assert!(
+        !refused.status.success() && message.contains("does not tier: t\n"),
+        "{message}"
+    );
+    succeed(&node, enable);
+    succeed(&node, "tiered take-over --yes");
+    until("the take-over", || run("cluster health").status.success());
+    assert_eq!(
+        run("consume t --from-beginning -n 1").stdout,
+        record(0).as_bytes()
+    );
 }
 
 #[test]

@@ -8,7 +8,7 @@ use ottla_client::admin::{Admin, ConfigAlteration, ConfigResource, ResourceType}
 use ottla_cloud::CloudStore;
 use ottla_core::{
     limits::REMOTE_CHUNK_BYTES,
-    log::remote::{Manifest, RemoteSegment, claim::Owner, ledger, names},
+    log::remote::{Manifest, RemoteSegment, check, claim::Owner, ledger, names},
 };
 use ottla_io::{
     objects::{Location, ObjectStore},
@@ -48,6 +48,10 @@ enum TieredCommand {
         /// the store's.
         #[arg(long, conflicts_with = "accept_loss")]
         keep_store: bool,
+        /// Do not check whether the store has records of topics that this cluster does not tier.
+        /// Their objects stay, unread.
+        #[arg(long)]
+        skip_untiered: bool,
         /// Do not ask whether the topics' retention may apply to the store.
         #[arg(long, short)]
         yes: bool,
@@ -79,6 +83,7 @@ pub(crate) fn run(args: TieredArgs) -> ExitCode {
                 cluster,
                 accept_loss,
                 keep_store,
+                skip_untiered,
                 yes,
             } => {
                 let terms = match (accept_loss, keep_store) {
@@ -86,7 +91,12 @@ pub(crate) fn run(args: TieredArgs) -> ExitCode {
                     (_, true) => ledger::KEEP_STORE,
                     _ => "true",
                 };
-                take_over(&io, &cluster, terms, yes).await
+                let admin = cluster.session(&io).await?.admin()?;
+                let topics = describe_topics(&admin).await?;
+                if !skip_untiered {
+                    check_untiered(&admin, &topics.untiered).await?;
+                }
+                take_over(&admin, &topics.deleting, terms, yes).await
             }
             TieredCommand::Copy {
                 from,
@@ -105,14 +115,43 @@ pub(crate) fn run(args: TieredArgs) -> ExitCode {
     })
 }
 
+/// Fails if the original has tiered one of `topics` after the backup was made.
+async fn check_untiered(admin: &Admin<RealIo>, topics: &[String]) -> Result<(), Failure> {
+    let mut found = Vec::new();
+    let brokers = admin.describe_cluster().await?.brokers;
+    for batch in topics.chunks(check::TOPICS_MAX) {
+        // One broker with a store is enough, and a restored cluster may list absent ones.
+        let mut result = Ok(Vec::new());
+        for broker in &brokers {
+            result = match admin.check_object_store(broker.id, batch).await {
+                Ok(None) => continue,
+                Ok(Some(checked)) => checked,
+                Err(error) => Err(error.to_string()),
+            };
+            if result.is_ok() {
+                break;
+            }
+        }
+        found.extend(result.map_err(|why| {
+            Failure::new(format!("cannot check which topics the store has: {why}")).hint(
+                "`ottla doctor` checks the store; --skip-untiered continues without this check",
+            )
+        })?);
+    }
+    if found.is_empty() {
+        return Ok(());
+    }
+    let topics = found.join(", ");
+    Err(Failure::new(format!("the store has records of topics that this cluster does not tier: {topics}"))
+        .hint("run `ottla config set remote.storage.enable=true --topic NAME` for each, and try again; --skip-untiered leaves those records unread"))
+}
+
 async fn take_over(
-    io: &RealIo,
-    cluster: &Cluster,
+    admin: &Admin<RealIo>,
+    rows: &[Vec<String>],
     terms: &'static str,
     yes: bool,
 ) -> Result<(), Failure> {
-    let admin = cluster.session(io).await?.admin()?;
-    let rows = deleting_topics(&admin).await?;
     match terms {
         ledger::ACCEPT_LOSS => {
             tool::note("Where the logs differ, the store's records are given up.")
@@ -131,7 +170,7 @@ async fn take_over(
                 "RETENTION.MS",
                 "RETENTION.BYTES",
             ],
-            &rows,
+            rows,
         )?;
         tool::confirm(yes)?;
     }
@@ -146,8 +185,16 @@ async fn take_over(
     )
 }
 
-/// The topics whose settings delete remote records. A backup may have older ones than the store.
-async fn deleting_topics(admin: &Admin<RealIo>) -> Result<Vec<Vec<String>>, Failure> {
+/// The topics whose settings matter to a take-over. A backup may have older ones than the store.
+#[derive(Default)]
+struct Topics {
+    /// A table of those that delete remote records.
+    deleting: Vec<Vec<String>>,
+    /// Those that do not use the store.
+    untiered: Vec<String>,
+}
+
+async fn describe_topics(admin: &Admin<RealIo>) -> Result<Topics, Failure> {
     let keys = [
         "remote.storage.enable",
         "retention.ms",
@@ -158,9 +205,10 @@ async fn deleting_topics(admin: &Admin<RealIo>) -> Result<Vec<Vec<String>>, Fail
         .list_topics()
         .await?
         .into_iter()
+        .filter(|it| !it.is_internal)
         .map(|it| it.name)
         .collect();
-    let mut rows = Vec::new();
+    let mut described = Topics::default();
     for (topic, entries) in admin
         .describe_topic_configs(&topics, &keys.map(Into::into))
         .await?
@@ -177,10 +225,14 @@ async fn deleting_topics(admin: &Admin<RealIo>) -> Result<Vec<Vec<String>>, Fail
         if enabled == "true" && (ms != "-1" || bytes != "-1")
             || enabled != "true" && deletes == "true"
         {
-            rows.push(vec![topic.to_string(), enabled, ms, bytes]);
+            described
+                .deleting
+                .push(vec![topic.to_string(), enabled, ms, bytes]);
+        } else if enabled != "true" {
+            described.untiered.push(topic.to_string());
         }
     }
-    Ok(rows)
+    Ok(described)
 }
 
 /// Returns the number of partitions. The owner is written last, so no cluster uses a partial copy.

@@ -103,6 +103,12 @@ impl<'a> Ledger<'a> {
         self.keys(LOG).next().is_some()
     }
 
+    /// Whether this cluster has recorded a session of the topic, or switched its tiered storage.
+    #[must_use]
+    pub fn has_topic(self, topic: Uuid) -> bool {
+        self.period(topic).is_some() || self.keys(&format!("{LOG}{topic}.")).next().is_some()
+    }
+
     /// The topics that this cluster has tiered, and then deleted.
     #[must_use]
     pub fn deleted_topics(self) -> BTreeSet<Uuid> {

@@ -16,11 +16,11 @@ const REMEDY: &str = "check ottla.remote.storage.url, and the bucket, endpoint a
 
 /// Has each broker read its store, with its own credentials.
 pub(super) async fn check_brokers(admin: &Admin<RealIo>, ids: &[i32], findings: &mut Findings) {
-    let results = join_all(ids.iter().map(|id| admin.check_object_store(*id))).await;
+    let results = join_all(ids.iter().map(|id| admin.check_object_store(*id, &[]))).await;
     for (id, result) in ids.iter().zip(results) {
         match result {
             Ok(None) => {}
-            Ok(Some(Ok(()))) => {
+            Ok(Some(Ok(_))) => {
                 findings.ok("tiering", format!("broker {id} can read its object store"));
             }
             Ok(Some(Err(why))) => {

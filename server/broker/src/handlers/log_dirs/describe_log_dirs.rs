@@ -2,11 +2,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     sync::Arc,
 };
 
 use ottla_core::{
-    log::remote::{check, ledger::Ledger},
+    log::remote::{check, ledger::Ledger, names},
     replica::loss_alerts,
 };
 use ottla_io::{Disk, Io};
@@ -20,7 +21,11 @@ use ottla_wire::{
     },
 };
 
-use crate::{broker::Broker, context::RequestContext, storage::TopicPartition};
+use crate::{
+    broker::Broker,
+    context::RequestContext,
+    storage::{Remote, TopicPartition},
+};
 
 /// Describes every log directory. A null topic list selects all partitions.
 pub async fn handle<I: Io>(
@@ -38,17 +43,49 @@ pub async fn handle<I: Io>(
         loss_alerts::field(&alerts)
     });
     let mut fields = Vec::from_iter(alerts.flatten());
-    if check::text(&request.unknown_tagged_fields).is_some()
+    if let Some(topics) = check::text(&request.unknown_tagged_fields)
         && let Some(remote) = broker.storage.remote()
     {
-        let failure = remote.store.check().await.err().map(|it| it.to_string());
-        fields.push(check::field(failure.unwrap_or_default()));
+        let checked = broker
+            .io
+            .timeout(check::TIMEOUT, check_store(broker, remote, topics));
+        match Box::pin(checked)
+            .await
+            .unwrap_or(Err(io::ErrorKind::TimedOut.into()))
+        {
+            Ok(found) => {
+                fields.extend([check::field(String::new()), check::untiered_field(&found)])
+            }
+            Err(error) => fields.push(check::field(error.to_string())),
+        }
     }
     DescribeLogDirsResponse {
         results: describe(broker, request).await,
         unknown_tagged_fields: fields,
         ..Default::default()
     }
+}
+
+/// Returns those of `topics` that have records in the store, although the ledger lacks them.
+async fn check_store<'a, I: Io>(
+    broker: &Broker<I>,
+    remote: &Remote<I>,
+    topics: &'a str,
+) -> io::Result<Vec<&'a str>> {
+    remote.store.check().await?;
+    let unrecorded_id = |name: &str| {
+        let image = broker.metadata.cache.image();
+        Some(image.topic(name)?.id).filter(|id| !Ledger::of(&image).has_topic(*id))
+    };
+    let mut found = Vec::new();
+    for name in topics.lines().take(check::TOPICS_MAX) {
+        if let Some(id) = unrecorded_id(name)
+            && check::has_records(&remote.store.list(&names::topic_directory(id)).await?)
+        {
+            found.push(name);
+        }
+    }
+    Ok(found)
 }
 
 async fn describe<I: Io>(

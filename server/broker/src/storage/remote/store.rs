@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use ottla_core::{
-    log::remote::{Pace, check, names},
+    log::remote::{Pace, names},
     time::Instant,
 };
 use ottla_io::{
@@ -308,8 +308,7 @@ impl<I: Io> Store<I> {
     /// Reads the owner, which a new store lacks. It writes nothing, but also fails if a write has
     /// failed and [`Self::probe`] has never passed.
     pub(crate) async fn check(&self) -> Result<()> {
-        let read = self.io.timeout(check::TIMEOUT, self.get(names::OWNER));
-        read.await.ok_or(ErrorKind::TimedOut)??;
+        self.get(names::OWNER).await?;
         let errors = &self.counters(Operation::Commit).errors;
         if errors.load(Ordering::Relaxed) > 0 && !self.has_passed_probe.initialized() {
             return Err(Error::other(
