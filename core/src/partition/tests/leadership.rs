@@ -229,3 +229,20 @@ fn replica_without_a_log_is_confirmed_only_as_a_leased_leader() {
         );
     }
 }
+
+#[test]
+fn leader_that_has_deleted_all_records_reports_the_epoch_of_the_last_one() {
+    let reported =
+        |world: &World| crate::controller::LogSummary::of(&world.partition, false).epochs;
+    let mut world = World::new(FlushPolicy::Synced);
+    world.append(Acks::All);
+    world.run_until_idle();
+    world.crash(0);
+    let from = world.ticket();
+    world.step(Input::DeleteRecords { from, before: -1 });
+    world.run_until_idle();
+    assert_eq!((world.epoch, reported(&world)), (1, vec![(0, 1)]));
+    world.append(Acks::All);
+    world.run_until_idle();
+    assert_eq!(reported(&world), [(1, 1)]);
+}
