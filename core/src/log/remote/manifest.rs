@@ -239,7 +239,7 @@ impl Manifest {
     }
 
     /// Deletes the records below `offset`, and returns the segments that are no longer needed.
-    pub(super) fn advance_log_start(&mut self, offset: i64) -> Vec<RemoteSegment> {
+    pub(in crate::log) fn advance_log_start(&mut self, offset: i64) -> Vec<RemoteSegment> {
         self.log_start = self.log_start.max(offset);
         self.epochs.truncate_from_start(self.log_start);
         self.segments

@@ -353,9 +353,11 @@ impl Start {
         let is_prefix = (is_prefix || keeps_store)
             && log.log_end() < manifest.end()
             && self.gaps.iter().all(|it| it.end <= log.log_start());
-        if let Some(last) = manifest.segments.last_mut().filter(|_| is_prefix) {
-            // The markers of its open transactions are lost.
-            last.snapshot_bytes = 0;
+        if is_prefix {
+            if let Some(last) = manifest.segments.last_mut() {
+                // The markers of its open transactions are lost.
+                last.snapshot_bytes = 0;
+            }
         } else if shared_end < manifest.end() {
             let epoch = manifest.epochs.epoch_for_offset(manifest.end() - 1);
             if !accepts_loss && (self.is_foreign || !local.consent.accepts_loss_of(epoch)) {

@@ -137,3 +137,32 @@ fn partition_that_is_created_or_tiered_after_a_take_over_does_not_wait_for_the_s
     cluster.apply(&Ledger::of(&cluster.image).on_switched(KEY.0, true).unwrap());
     assert!(!cluster.is_restored());
 }
+
+#[test]
+fn take_over_continues_after_a_remote_log_whose_records_are_all_deleted() {
+    for (backup, own_records) in (0..9).flat_map(|it| [(it, 0), (it, 2)]) {
+        let (mut restored, mut bucket, _) = restored_at(backup, 0);
+        let (mut emptied, mut own) = (bucket.store.manifest(), log_of(backup));
+        emptied.advance_log_start(20);
+        bucket.store.manifest = Some(emptied.encode());
+        bucket.store.objects.clear();
+        restored.take_over(Terms::Plain);
+        if own_records > 0 {
+            append(&mut own, 1, own_records);
+            let action = restored.lead(&own, &mut bucket, 0);
+            assert!(
+                matches!(action, Action::Stop(Stop::Diverged(_), _)),
+                "{action:?}"
+            );
+            restored.take_over(Terms::KeepStore);
+        }
+        // The second leader is a successor with the same log.
+        for _ in 0..2 {
+            assert_eq!(
+                restored.lead(&own, &mut bucket, 0),
+                Action::Advance(own.log.log_end(), 20)
+            );
+            restored.elect(restored.epoch + 1);
+        }
+    }
+}
