@@ -290,15 +290,21 @@ impl<I: Io> Admin<I> {
         broker: i32,
         build: impl Fn(i16) -> R + Send + Sync,
     ) -> Result<R::Response, AdminError> {
-        let metadata = self.client.metadata();
-        if !metadata.brokers.contains_key(&broker) {
-            self.client.refresh_metadata(metadata.version).await?;
-        }
+        self.find_broker(broker).await?;
         Ok(self
             .client
             .call(broker, ConnectionKind::Main, i16::MAX, &build)
             .await?
             .1)
+    }
+
+    /// Refreshes the metadata if it lacks the broker's address.
+    pub(super) async fn find_broker(&self, broker: i32) -> Result<(), AdminError> {
+        let metadata = self.client.metadata();
+        if !metadata.brokers.contains_key(&broker) {
+            self.client.refresh_metadata(metadata.version).await?;
+        }
+        Ok(())
     }
 }
 

@@ -136,9 +136,8 @@ impl<I: Io> Admin<I> {
         Ok(loss_alerts::decode(&response.unknown_tagged_fields))
     }
 
-    /// Has a broker of the last metadata response read its object store. `None` if it has no
-    /// store, or does not support the check. Success has those of `topics` that only another copy
-    /// of the cluster has tiered.
+    /// Has a broker read its object store. `None` if it has no store, or does not support the
+    /// check. Success has those of `topics` that only another copy of the cluster has tiered.
     #[doc(hidden)]
     pub async fn check_object_store(
         &self,
@@ -152,6 +151,7 @@ impl<I: Io> Admin<I> {
                 (version >= 2).then(|| check::field(topics.join("\n"))),
             ),
         };
+        self.find_broker(broker).await?;
         // The broker's timeout must expire before the client's, or the cause is lost.
         let (client, timeout) = (&self.client, 2 * check::TIMEOUT);
         let call = client.call_within(broker, ConnectionKind::Main, i16::MAX, timeout, request);

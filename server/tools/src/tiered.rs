@@ -156,9 +156,9 @@ async fn take_over(
         ledger::ACCEPT_LOSS => {
             tool::note("Where the logs differ, the store's records are given up.")
         }
-        ledger::KEEP_STORE => {
-            tool::note("Where the logs differ, the cluster's records are given up.")
-        }
+        ledger::KEEP_STORE => tool::note(
+            "Where the logs differ, the cluster's records are given up. Reset the offsets of the groups that have read them.",
+        ),
         _ => {}
     }
     if !rows.is_empty() {
