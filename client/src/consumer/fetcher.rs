@@ -336,7 +336,10 @@ fn on_partition_data<I: Io>(
         ErrorCode::OffsetOutOfRange if p.buffered > 0 => return false,
         ErrorCode::OffsetOutOfRange => {
             match OffsetSpec::for_reset(inner.config.auto_offset_reset) {
-                Some(spec) => p.out_of_range(offset, spec),
+                Some(spec) => {
+                    tracing::warn!(%partition, offset, to = ?spec, "the offset is out of range; resetting the position");
+                    p.out_of_range(offset, spec);
+                }
                 None => {
                     // Unless the application seeks, the next fetch reports this again.
                     let error = ConsumerError::OffsetOutOfRange {

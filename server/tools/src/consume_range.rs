@@ -32,7 +32,7 @@ pub(super) type Offsets = BTreeMap<TopicPartition, i64>;
 #[group(skip)]
 pub(super) struct RangeArgs {
     /// Start at the earliest offset instead of the latest. With --group, this applies only to
-    /// partitions without a committed offset.
+    /// partitions whose committed offset is missing or out of range.
     #[arg(long, group = "start")]
     from_beginning: bool,
     /// Start each partition here: an offset, `beginning`, `end`, -N for N offsets before the end,
@@ -53,7 +53,7 @@ pub(super) struct RangeArgs {
     /// With --last, continue with new records.
     #[arg(long, requires = "last", conflicts_with_all = ["exit", "until"])]
     follow: bool,
-    /// Stop at the end offsets that the partitions have when the command starts.
+    /// Stop at the end offsets that the partitions have when the command starts. Not with --group.
     #[arg(long, short = 'e')]
     exit: bool,
 }
