@@ -117,6 +117,9 @@ impl TieredLog {
         let known = self.manifest.iter().flat_map(Manifest::segments);
         let removed = known.filter(|it| it.offsets().start >= next.end() && !self.is_restored);
         self.truncated.extend(removed.map(|it| (it.name(), now)));
+        // A second unclean election can restore them.
+        self.truncated
+            .retain(|name, _| next.segments().iter().all(|it| it.name() != *name));
         (self.manifest, self.is_restored) = (Some(next), false);
     }
 

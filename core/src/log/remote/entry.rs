@@ -25,7 +25,7 @@ pub struct Entry {
     pub(super) end: i64,
     /// The leader's local log start offset at the start of the session.
     pub(super) local_start: i64,
-    /// Sessions that truncated the remote log, with the offsets. Both ascend.
+    /// Ascending sessions, each with the valid end of those since the previous one.
     pub(super) truncations: Vec<(u32, i64)>,
 }
 
@@ -38,10 +38,30 @@ impl Entry {
 
     /// Records that the last session truncates the log.
     pub(super) fn truncate(&mut self, offset: i64) {
-        self.truncations.retain(|it| it.1 < offset);
         self.truncations.push((self.sessions.1, offset));
-        if self.truncations.len() > TRUNCATIONS_MAX {
-            self.truncations[1].0 = self.truncations.remove(2).0;
+        self.truncations
+            .iter_mut()
+            .for_each(|it| it.1 = it.1.min(offset));
+        self.merge_truncations();
+    }
+
+    /// Records that the truncated records of `session` are part of the log again, up to `end`.
+    pub(super) fn restore(&mut self, session: u32, end: i64) {
+        let earlier = (session, self.valid_end(session.saturating_sub(1)));
+        self.truncations
+            .retain(|it| it.0 != session && it.0 != session + 1);
+        self.truncations.extend([earlier, (session + 1, end)]);
+        self.truncations.sort_unstable();
+        self.merge_truncations();
+    }
+
+    fn merge_truncations(&mut self) {
+        self.truncations.reverse();
+        self.truncations.dedup_by_key(|it| it.1);
+        self.truncations.reverse();
+        while self.truncations.len() > TRUNCATIONS_MAX {
+            let (session, end) = self.truncations.remove(2);
+            self.truncations[1] = (session, end.min(self.truncations[1].1));
         }
     }
 

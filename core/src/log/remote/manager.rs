@@ -394,6 +394,10 @@ impl RemoteLogManager {
             };
             start.adopt(known);
         }
+        if start.starts_lineage(local) {
+            self.state = State::Starting(start);
+            return Action::List;
+        }
         match start.finish(local) {
             Verdict::Stop {
                 stop,

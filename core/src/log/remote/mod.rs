@@ -35,6 +35,7 @@ mod format;
 mod inspect;
 #[doc(hidden)]
 pub mod ledger;
+mod lineage;
 mod manager;
 mod manifest;
 pub mod names;

@@ -10,6 +10,7 @@
 //! | uploaded records are in no object | stop | with `--accept-loss`, continue with a gap |
 //! | the leader's log is a prefix of the remote one | continue after the remote records | the same |
 //! | the leader has other records than the store | stop, except after an unclean election | with `--accept-loss`, truncate the remote log; with `--keep-store`, continue after it |
+//! | an earlier truncation has removed the records before its local log | restore their objects (`lineage.rs`) | |
 
 use alloc::{string::String, sync::Arc, vec::Vec};
 use core::ops::Range;
@@ -18,6 +19,7 @@ use super::{
     Entry, Inspected, LocalLog, Manifest, RemoteMode, SegmentId, Stop,
     claim::{Access, Terms},
     entry::EVERYTHING,
+    lineage::Lineage,
     names,
     tail::Tail,
 };
@@ -85,6 +87,8 @@ pub(super) struct Start {
     tail_start: Option<i64>,
     /// The last session that has an object in the tail.
     tail_session: u32,
+    /// The search for truncated records, which follows that for missing ones.
+    lineage: Option<Lineage>,
 }
 
 impl Start {
@@ -119,7 +123,7 @@ impl Start {
             false => (entry.valid_end(manifest.sessions.1), entry.log_start),
         };
         let has_records = !manifest.segments.is_empty();
-        manifest.truncate(valid_end);
+        truncate_outdated(&mut manifest, &entry, valid_end);
         let stored_start = manifest.log_start;
         manifest.advance_log_start(log_start);
         if !matches!(found.access, Access::Refused(_)) && !is_foreign {
@@ -150,10 +154,21 @@ impl Start {
             tail: Tail::default(),
             tail_start: None,
             tail_session: 0,
+            lineage: None,
             is_absent,
             entry,
             manifest,
         }
+    }
+
+    /// Starts the search for the leader's truncated records, if it needs them and all other objects
+    /// have been inspected. Returns whether that needs a listing.
+    pub(super) fn starts_lineage(&mut self, local: &LocalLog<'_>) -> bool {
+        if self.lineage.is_some() || self.is_take_over() || self.refusal().is_some() {
+            return false;
+        }
+        self.lineage = Lineage::new(local, &self.manifest, &self.entry);
+        self.lineage.is_some()
     }
 
     fn is_take_over(&self) -> bool {
@@ -201,6 +216,9 @@ impl Start {
         let objects = names.iter().filter_map(|it| names::parse_segment(it));
         let mut objects: Vec<_> = objects.map(|(start, id)| (id, start)).collect();
         objects.sort_unstable();
+        if let Some(lineage) = &mut self.lineage {
+            return lineage.on_listed(&objects, &self.entry);
+        }
         if let Some((id, _)) = objects.first().filter(|_| self.is_unknown) {
             let log_start = objects.iter().map(|it| it.1).min().unwrap_or(0);
             self.manifest
@@ -231,6 +249,9 @@ impl Start {
     /// The next object to inspect. A later session has continued where the log really ended, so
     /// its objects come first.
     pub(super) fn next_candidate(&mut self) -> Option<(SegmentId, i64)> {
+        if let Some(lineage) = &mut self.lineage {
+            return lineage.next_candidate();
+        }
         loop {
             let Some(candidate) = self.candidates.as_mut()?.pop() else {
                 return self.tail.take_next(self.manifest.end());
@@ -241,7 +262,10 @@ impl Start {
         }
     }
 
-    pub(super) fn adopt(&mut self, (segment, epochs): &Inspected) {
+    pub(super) fn adopt(&mut self, object @ (segment, epochs): &Inspected) {
+        if let Some(lineage) = &mut self.lineage {
+            return lineage.on_inspected(object, &self.entry);
+        }
         let valid_end = self.entry.valid_end(segment.id.session);
         let gap = self.gap_at(segment.start);
         if gap.is_none() && segment.start == self.manifest.end() {
@@ -266,6 +290,9 @@ impl Start {
 
     /// The offset from which the leader's records may differ from the store's.
     fn shared_end(&self, log: &Log) -> i64 {
+        if let Some(junction) = self.lineage.as_ref().and_then(Lineage::junction) {
+            return junction;
+        }
         // Two copies of a cluster use the same epochs for different records.
         let mut epochs = log
             .epochs()
@@ -398,6 +425,9 @@ impl Start {
 
     fn begin(self, local_start: i64) -> Verdict {
         let (mut manifest, mut entry) = (self.manifest, self.entry);
+        if let Some(lineage) = self.lineage {
+            lineage.restore(&mut manifest, &mut entry);
+        }
         if self.is_disabled {
             entry.truncate(EVERYTHING);
         } else if manifest.segments.is_empty() && manifest.log_start < local_start {
@@ -419,5 +449,16 @@ impl Start {
             ..entry
         };
         Verdict::Start(entry, manifest)
+    }
+}
+
+/// Applies the truncations of later sessions. If one of them has restored the rest of the last
+/// object, that object is left out, so that the listing adopts all of it.
+fn truncate_outdated(manifest: &mut Manifest, entry: &Entry, valid_end: i64) {
+    manifest.truncate(valid_end);
+    if let Some(last) = manifest.segments.last()
+        && entry.valid_end(last.id.session) > valid_end
+    {
+        manifest.truncate(last.start.max(manifest.log_start));
     }
 }

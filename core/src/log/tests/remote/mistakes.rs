@@ -1,5 +1,6 @@
 //! Copied clusters, wrong stores and restored manifests, with the ledger of a real image.
 
+mod elections;
 mod restores;
 
 use alloc::boxed::Box;
@@ -36,6 +37,7 @@ struct Cluster {
     random: SplitMix,
     epoch: i32,
     period: Option<i64>,
+    consent: LossConsent,
 }
 
 impl Cluster {
@@ -45,6 +47,7 @@ impl Cluster {
             random: SplitMix(seed),
             epoch: 0,
             period: None,
+            consent: LossConsent::default(),
         };
         this.apply(&PartitionImage::held_by(&[1]).to_record(KEY.0, 0, 0).into());
         this.submit(Change::Disk(1, Uuid::ZERO, 1));
@@ -94,7 +97,7 @@ impl Cluster {
             log: &fixture.log,
             mode: RemoteMode::Copying,
             period: self.period,
-            consent: LossConsent::default(),
+            consent: self.consent,
             high_watermark: fixture.log.log_end(),
             stable_end: fixture.log.log_end(),
             delete_before: 0,

@@ -1,0 +1,67 @@
+//! Unclean elections alternate between two histories of a tiered partition.
+
+use super::*;
+
+/// Elects the replica with `log`, and lets it lead for some days.
+fn lead_uncleanly(cluster: &mut Cluster, log: &Fixture, bucket: &mut Bucket, days: u64) {
+    cluster.elect(cluster.epoch + 1);
+    cluster.consent.unclean_epoch = Some(cluster.epoch);
+    assert_eq!(cluster.lead(log, bucket, days), Action::Wait);
+}
+
+/// Uploads the sealed segments, and deletes all but the last `kept` of their records locally.
+fn lead_and_offload(cluster: &mut Cluster, log: &mut Fixture, bucket: &mut Bucket, kept: i64) {
+    lead_uncleanly(cluster, log, bucket, 0);
+    let end = bucket.store.manifest().end() - kept;
+    log.log
+        .advance_log_start(end, end, &mut Vec::new())
+        .unwrap();
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(100))]
+
+    #[test]
+    fn returning_leader_restores_its_truncated_objects(
+        shared in 1..8_usize,
+        unreplicated in 0..3_usize,
+        counts in [12..24_usize, 12..24],
+        kept in 0..4_i64,
+        returns in 1..5_usize,
+    ) {
+        let (mut cluster, mut bucket) = (Cluster::new(1), Bucket::default());
+        cluster.lead(&log_of(shared), &mut bucket, 0);
+        let (mut logs, mut histories) = ([log_of(shared), log_of(shared + unreplicated)], Vec::new());
+        for (log, count) in logs.iter_mut().zip(counts) {
+            append(log, cluster.epoch + 1, count);
+            histories.push(sealed_batches(log));
+            lead_and_offload(&mut cluster, log, &mut bucket, kept);
+        }
+        for at in (0..returns).map(|it| it % 2) {
+            let outdated = bucket.store.manifest.clone();
+            lead_uncleanly(&mut cluster, &logs[at], &mut bucket, 0);
+            // The ledger must also suffice to rebuild that manifest.
+            for manifest in [bucket.store.manifest.clone(), outdated, None] {
+                let mut later = bucket.clone();
+                later.store.manifest = manifest;
+                prop_assert_eq!(cluster.clone().lead(&logs[at], &mut later, 10), Action::Wait);
+                prop_assert!(later.store.read_all() == histories[at]);
+                prop_assert_eq!(later.store.objects.len(), later.store.manifest().segments().len());
+            }
+        }
+    }
+}
+
+#[test]
+fn expired_objects_leave_a_gap_and_no_other_history_fills_it() {
+    let (mut cluster, mut bucket) = (Cluster::new(1), Bucket::default());
+    let mut logs = [log_of(4), log_of(4), log_of(4)];
+    for (log, days) in logs.iter_mut().zip([0, 10, 0]) {
+        append(log, cluster.epoch + 1, 20);
+        lead_and_offload(&mut cluster, log, &mut bucket, 0);
+        cluster.lead(log, &mut bucket, days);
+    }
+    lead_uncleanly(&mut cluster, &logs[0], &mut bucket, 0);
+    let start = logs[0].log.log_start();
+    assert_eq!(bucket.store.manifest().gaps(start).next(), Some(4..start));
+}
