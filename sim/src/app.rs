@@ -183,7 +183,7 @@ impl Simulation {
     /// Call this at most once per OS process. [`main`] ensures that.
     #[must_use]
     pub fn run(self, seed: u64, check: impl FnOnce() -> Result<(), String>) -> Outcome {
-        let mut outcome = run::run_with(&self.scenario, self.processes, seed, false);
+        let (mut outcome, _) = run::run_with(&self.scenario, self.processes, seed, false);
         if let Err(detail) = check() {
             let violation = Violation::new("application", detail);
             outcome.violations.push(violation);

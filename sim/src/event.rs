@@ -215,6 +215,8 @@ pub struct Recording {
     names: Vec<Arc<str>>,
     causes: Vec<String>,
     faults: BTreeMap<&'static str, u64>,
+    /// The same before the final checks, which restart nodes too.
+    injected: Option<BTreeMap<&'static str, u64>>,
     /// The invariant of each [`EventKind::Violation`] that has one, by its text.
     invariants: BTreeMap<String, &'static str>,
 }
@@ -296,6 +298,12 @@ impl Recorder {
     pub fn fault(&self, node: NodeId, kind: &'static str, what: EventKind) {
         *self.lock().faults.entry(kind).or_default() += 1;
         self.record(node, what);
+    }
+
+    /// Later faults belong to the final checks.
+    pub(crate) fn end_injection(&self) {
+        let mut state = self.lock();
+        state.injected = Some(state.faults.clone());
     }
 
     /// Attaches an annotation to the next event. `make` runs only if all events are retained.
@@ -381,6 +389,11 @@ impl Recording {
     #[must_use]
     pub fn faults(&self) -> &BTreeMap<&'static str, u64> {
         &self.faults
+    }
+
+    /// [`Self::faults`] without those of the final checks.
+    pub(crate) fn injected_faults(&self) -> &BTreeMap<&'static str, u64> {
+        self.injected.as_ref().unwrap_or(&self.faults)
     }
 
     /// The invariant of the [`EventKind::Violation`] with this text.

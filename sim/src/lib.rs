@@ -26,6 +26,8 @@ pub mod cli;
 #[cfg(madsim)]
 pub mod clock;
 #[cfg(madsim)]
+mod comparisons;
+#[cfg(madsim)]
 mod compat;
 #[cfg(madsim)]
 pub mod counts;
@@ -35,6 +37,8 @@ mod coverage_mark;
 mod cpu_time;
 #[cfg(madsim)]
 pub mod disk;
+#[cfg(madsim)]
+mod effects;
 #[cfg(madsim)]
 pub mod event;
 #[cfg(madsim)]

@@ -41,7 +41,9 @@ pub use self::harness::Harness;
 pub use crate::compat::run::*;
 use crate::{
     check::{self, History, Violation},
+    comparisons::{self, Comparisons},
     coverage_mark::CoverageMark,
+    effects::{self, Effect},
     event::{EventKind, NodeId, Recorder, Recording, WorkloadEvent},
     ground_truth::check_recordings,
     hash::EventHash,
@@ -87,6 +89,15 @@ pub struct Outcome {
     pub recording: Option<Recording>,
 }
 
+/// What a run has really tested.
+#[derive(Debug, Default)]
+pub(crate) struct Audit {
+    pub(crate) comparisons: Comparisons,
+    pub(crate) effects: Vec<Effect>,
+    /// [`Outcome::faults`] without those of the final checks.
+    pub(crate) injected: BTreeMap<&'static str, u64>,
+}
+
 /// The details of one event, used to find where two runs of a seed diverge.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TraceEntry {
@@ -106,6 +117,11 @@ const STACK_BYTES: usize = 64 << 20;
 /// can do so only before the thread has created a map.
 #[must_use]
 pub fn run(scenario: &Scenario, seed: u64, keep_all: bool) -> Outcome {
+    audited(scenario, seed, keep_all).0
+}
+
+/// [`run`], with what it has tested.
+pub(crate) fn audited(scenario: &Scenario, seed: u64, keep_all: bool) -> (Outcome, Audit) {
     run_with(scenario, BTreeMap::new(), seed, keep_all)
 }
 
@@ -115,7 +131,7 @@ pub(crate) fn run_with(
     processes: BTreeMap<String, Main>,
     seed: u64,
     keep_all: bool,
-) -> Outcome {
+) -> (Outcome, Audit) {
     let scenario = scenario.clone();
     let (sender, running) = mpsc::channel();
     let run = move || {
@@ -131,12 +147,13 @@ pub(crate) fn run_with(
             watchdog::STALL_CPU_MAX.as_secs()
         );
         // The thread ends with the process.
-        return Outcome {
+        let outcome = Outcome {
             seed,
             virtual_time,
             violations: vec![Violation::new("endless_run", detail)],
             ..Outcome::default()
         };
+        return (outcome, Audit::default());
     }
     thread.join().unwrap_or_else(|panic| resume_unwind(panic))
 }
@@ -146,7 +163,7 @@ fn run_on_this_thread(
     processes: BTreeMap<String, Main>,
     seed: u64,
     keep_all: bool,
-) -> Outcome {
+) -> (Outcome, Audit) {
     let (mut recorder, mut recordings) = (None, Vec::new());
     let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
     // The process exits after the run, so skip the cost of dropping the runtime.
@@ -171,6 +188,7 @@ fn run_on_this_thread(
     };
     let recorder = ManuallyDrop::new(recorder);
     let panicked = finished.err().map(|panic| panic_text(&*panic));
+    let injected = recorder.lock().injected_faults().clone();
     let mut outcome = Outcome {
         transitions,
         ..check_run(&recorder, scenario, seed, panicked)
@@ -180,7 +198,12 @@ fn run_on_this_thread(
     if let Some((invariant, detail)) = check_recordings(&recordings) {
         outcome.violations.push(Violation::new(invariant, detail));
     }
-    outcome
+    let audit = Audit {
+        comparisons: comparisons::take(),
+        effects: effects::take(),
+        injected,
+    };
+    (outcome, audit)
 }
 
 fn check_run(
@@ -191,10 +214,12 @@ fn check_run(
 ) -> Outcome {
     let mut recording = recorder.lock();
     let history = History::new(recording.work());
-    let mut violations = check::check(&history);
-    if let Some(text) = panicked {
-        violations.push(Violation::new("panic", text));
+    for (invariant, count) in check::comparisons(&history, true) {
+        comparisons::add(invariant, count as usize);
     }
+    let mut reported = reported_violations(&recording);
+    reported.extend(panicked.map(|text| (history.work.len(), Violation::new("panic", text))));
+    let mut violations = check::earliest_first(&history, check::check(&history), reported);
     for mark in marks::NEVER.iter().filter(|mark| mark.count() > 0) {
         violations.push(Violation::new("run", mark.says));
     }
@@ -216,14 +241,6 @@ fn check_run(
         let detail =
             format!("{partition} acknowledged nothing for {lasted:.1?}, expected at most {max:?}");
         violations.push(Violation::new("expect", detail));
-    }
-    for event in recording.events() {
-        if let EventKind::Violation(detail) = &event.what {
-            violations.push(Violation::new(
-                recording.invariant_of(detail),
-                detail.as_str(),
-            ));
-        }
     }
     let lines = |kept: bool| match kept {
         true => recording
@@ -256,6 +273,22 @@ fn check_run(
             .keeps_all()
             .then(|| std::mem::take(&mut *recording)),
     }
+}
+
+/// The violations from during the run, each with the number of workload events before it.
+fn reported_violations(recording: &Recording) -> Vec<(usize, Violation)> {
+    let (mut reported, mut position) = (Vec::new(), 0);
+    for event in recording.events() {
+        match &event.what {
+            EventKind::Work(_) => position += 1,
+            EventKind::Violation(detail) => {
+                let invariant = recording.invariant_of(detail);
+                reported.push((position, Violation::new(invariant, detail.as_str())));
+            }
+            _ => {}
+        }
+    }
+    reported
 }
 
 fn trace_entries(recording: &Recording) -> Vec<TraceEntry> {

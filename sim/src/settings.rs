@@ -81,10 +81,12 @@ pub(crate) fn pairs(settings: &BTreeMap<String, String>) -> Vec<String> {
 
 /// Validates a broker configuration, and returns the broker's error message if it is invalid.
 pub fn check_settings(config: &BTreeMap<String, String>) -> Result<(), String> {
+    load(config).map(drop)
+}
+
+/// The configuration of a single node with these overrides.
+pub(crate) fn load(config: &BTreeMap<String, String>) -> Result<BrokerConfig, String> {
     let mut all = base_settings("10.0.0.1");
     all.extend(config.clone());
-    match BrokerConfig::single_node(&pairs(&all)) {
-        Ok(_) => Ok(()),
-        Err(error) => Err(error.to_string()),
-    }
+    BrokerConfig::single_node(&pairs(&all)).map_err(|error| error.to_string())
 }

@@ -61,7 +61,8 @@ struct InFlight {
 struct State {
     random: SimRandom,
     next_id: u64,
-    faults: BTreeMap<u64, (NodeId, StoreFault)>,
+    /// Each with the number of requests that it has affected.
+    faults: BTreeMap<u64, (NodeId, StoreFault, u64)>,
     /// By the time of their arrival.
     in_flight: BTreeMap<(u64, u64), InFlight>,
     /// When each name began or ceased to exist.
@@ -146,12 +147,13 @@ impl Bucket {
             .count()
     }
 
-    /// Applies `fault` to the requests that `node` sends during `duration`.
-    pub(crate) async fn inject(&self, node: NodeId, fault: StoreFault, duration: Duration) {
+    /// Applies `fault` to the requests that `node` sends during `duration`. Returns how many it
+    /// has affected.
+    pub(crate) async fn inject(&self, node: NodeId, fault: StoreFault, duration: Duration) -> u64 {
         let id = self.next_id();
-        self.state().faults.insert(id, (node, fault));
+        self.state().faults.insert(id, (node, fault, 0));
         self.clock.sleep(duration).await;
-        self.state().faults.remove(&id);
+        self.state().faults.remove(&id).map_or(0, |it| it.2)
     }
 
     /// The objects, once the writes that have arrived are applied.
@@ -239,17 +241,24 @@ impl Bucket {
             delays: [(); 2].map(|()| random.micros(LATENCY)),
             ..Outcome::default()
         };
-        for (_, fault) in faults.values().filter(|it| it.0 == node) {
+        for (_, fault, hits) in faults.values_mut().filter(|it| it.0 == node) {
+            let is_hit = match *fault {
+                StoreFault::Errors(rate) | StoreFault::Timeouts(rate) => {
+                    random.chance(rate.into(), 10_000)
+                }
+                StoreFault::Slow(_) => true,
+                // `listing` counts these.
+                StoreFault::StaleListings(_) => false,
+            };
+            *hits += u64::from(is_hit);
             match *fault {
                 StoreFault::Slow(mean) => {
                     outcome.delays = outcome
                         .delays
                         .map(|it| it + random.micros(0..=2 * mean.as_micros() as u64));
                 }
-                StoreFault::Errors(rate) => outcome.fails |= random.chance(rate.into(), 10_000),
-                StoreFault::Timeouts(rate) => {
-                    outcome.loses_response |= random.chance(rate.into(), 10_000)
-                }
+                StoreFault::Errors(_) => outcome.fails |= is_hit,
+                StoreFault::Timeouts(_) => outcome.loses_response |= is_hit,
                 StoreFault::StaleListings(age) => {
                     outcome.listing_age = outcome.listing_age.max(age)
                 }
@@ -259,7 +268,10 @@ impl Bucket {
     }
 
     /// The names below `directory` as of `age` ago.
-    fn listing(&self, directory: &str, age: Duration) -> Vec<String> {
+    fn listing(&self, node: NodeId, directory: &str, age: Duration) -> Vec<String> {
+        for (on, fault, hits) in self.state().faults.values_mut() {
+            *hits += u64::from(*on == node && matches!(fault, StoreFault::StaleListings(_)));
+        }
         let (at, prefix) = (
             self.clock.now().saturating_sub(age.as_nanos() as u64),
             format!("{directory}/"),
@@ -363,7 +375,9 @@ impl ObjectStore for Client {
         Box::pin(async move {
             let outcome = self.bucket.outcome(self.node);
             self.exchange(&outcome, |_| {
-                Ok(self.bucket.listing(directory, outcome.listing_age))
+                Ok(self
+                    .bucket
+                    .listing(self.node, directory, outcome.listing_age))
             })
             .await
         })

@@ -146,7 +146,10 @@ fn run_scenarios(files: &[PathBuf]) -> Result<(), Failure> {
 /// Runs a scenario and then prints its output.
 fn run_scenario(simulator: &Path, file: &Path) -> Result<(), Failure> {
     let failed = |error| Failure::Start(simulator.display().to_string(), error);
-    let output = sim::start(simulator).arg("run").arg(file).output();
+    let output = sim::start(simulator)
+        .args(["run", "--strict"])
+        .arg(file)
+        .output();
     let output = output.map_err(failed)?;
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     let (name, stdout) = (file.display().to_string(), text(&output.stdout));
@@ -245,7 +248,8 @@ fn run_part(part: &str, options: &Options<'_>) -> Result<(), Failure> {
                 options.from.unwrap_or(1),
             );
             let twice = DETERMINISM_CHECK_INTERVAL;
-            let fuzz = format!("fuzz --from {from} --seeds {seeds} --twice {twice} --keep-going");
+            let fuzz =
+                format!("fuzz --from {from} --seeds {seeds} --twice {twice} --keep-going --strict");
             println!("-- cargo sim {fuzz}");
             sim::run(&fuzz.split(' ').map(str::to_owned).collect::<Vec<_>>())
         }

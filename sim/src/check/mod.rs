@@ -13,6 +13,7 @@ mod double_leader;
 mod double_owner;
 mod duplicate_write;
 mod early_deletion;
+mod evidence;
 mod finding;
 mod incomplete_leader;
 mod incomplete_maximal_isr;
@@ -24,9 +25,11 @@ mod lost_write;
 mod metadata_divergence;
 mod non_durable_log;
 mod offset_gap;
+mod order;
 mod out_of_order_response;
 mod overdue_deletion;
 mod overlapping_owner;
+pub(crate) mod registry;
 mod reordered_write;
 mod replica_divergence;
 mod skipped_read;
@@ -48,12 +51,10 @@ use std::{
     fmt,
 };
 
-pub(crate) use self::damage::NEVER_EXEMPT;
+use self::damage::NEVER_EXEMPT;
 pub use self::finding::Finding;
-use crate::{
-    event::{Contents, DeliveryGuarantee, TopicPartition, WorkloadEvent},
-    workload::{keyed, model_reader, transactional},
-};
+pub(crate) use self::{evidence::comparisons, order::earliest_first};
+use crate::event::{Contents, DeliveryGuarantee, TopicPartition, WorkloadEvent};
 
 /// A violated invariant, with its evidence.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,22 +89,11 @@ impl Violation {
     #[must_use]
     pub fn promise(&self) -> &'static str {
         let name = canonical_name(self.invariant);
-        let known = INVARIANTS.iter().find(|invariant| invariant.name == name);
-        let mut while_running = crate::ground_truth::INVARIANTS
-            .iter()
-            .chain(&crate::workload::tenant::INVARIANTS)
-            .chain(&crate::ground_truth::TRANSACTION_INVARIANTS)
-            .chain(&crate::ground_truth::GROUP_INVARIANTS)
-            .chain([
-                &keyed::INVARIANT,
-                &model_reader::INVARIANT,
-                &transactional::INVARIANT,
-            ]);
-        let while_running = while_running.find(|(known, _)| *known == name);
-        let promise = known.map(|it| it.promise).or(while_running.map(|it| it.1));
+        let promise = registry::all().find(|it| it.0 == name).map(|it| it.1);
         match (promise, self.invariant) {
             (Some(promise), _) => promise,
             (None, "unfired_trigger") => "Every trigger that is not optional fires.",
+            (None, "untested_scenario") => "A run tests everything that its scenario asks for.",
             (None, "panic") => "Nothing panics.",
             (None, "expect") => "The scenario's expectations are met.",
             (None, _) => "The run completes as specified.",

@@ -2,7 +2,7 @@
 
 use std::{fs::File, io::BufReader, path::PathBuf};
 
-use super::{CommandResult, Status, UsageError, printable, summary::Summary};
+use super::{CommandResult, Status, UsageError, printable, strict::Strictness, summary::Summary};
 use crate::{
     check::{self, History},
     event::{WorkloadEvent, read_lines},
@@ -18,6 +18,8 @@ pub(super) struct Arguments {
     /// Prints the checked and the violated invariants as JSON.
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    strictness: Strictness,
 }
 
 pub(super) fn check(arguments: &Arguments) -> CommandResult {
@@ -29,10 +31,17 @@ pub(super) fn check(arguments: &Arguments) -> CommandResult {
     }
     // The sort is stable, so one client's events with equal times keep their order.
     events.sort_by_key(|(at, _)| *at);
-    let violations = check::check(&History::new(events.iter().map(|(_, work)| work)));
+    let history = History::new(events.iter().map(|(_, work)| work));
+    let violations = check::earliest_first(&history, check::check(&history), Vec::new());
+    let comparisons = check::comparisons(&history, false);
+    let warning = history
+        .logs
+        .is_empty()
+        .then(|| "the history has no final read, so no loss can be detected".to_owned());
+    let passed = arguments.strictness.tolerates(warning.as_slice()) && violations.is_empty();
     if arguments.json {
-        Summary::of_history(&events, &violations).print();
-        return Ok(Status::passed(violations.is_empty()));
+        Summary::of_history(&events, &violations, comparisons).print();
+        return Ok(Status::passed(passed));
     }
     let count = |matches: fn(&WorkloadEvent) -> bool| {
         events.iter().filter(|(_, work)| matches(work)).count()
@@ -57,7 +66,6 @@ pub(super) fn check(arguments: &Arguments) -> CommandResult {
     for violation in &violations {
         println!("VIOLATION {}", printable(violation));
     }
-    let passed = violations.is_empty();
     println!("{}", if passed { "passed" } else { "FAILED" });
     Ok(Status::passed(passed))
 }

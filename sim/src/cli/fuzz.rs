@@ -15,11 +15,13 @@ use super::{
     corpus::Corpus,
     determinism,
     failure_group::DETERMINISM,
-    junit::{self, Case},
+    junit::Case,
+    outputs::Outputs,
     parse::{self, Shard},
     progress::Progress,
     report::{self, Report, ReportedViolation},
     source::{self, RunSpec},
+    strict::Strictness,
     totals::Totals,
 };
 use crate::{cpu_time, random::SimRandom, scenario::Scenario};
@@ -67,12 +69,10 @@ pub(super) struct Arguments {
     /// new transition.
     #[arg(long)]
     no_mutations: bool,
-    /// Writes the totals as JSON.
-    #[arg(long, value_name = "FILE")]
-    report: Option<PathBuf>,
-    /// Writes each seed's result as JUnit XML.
-    #[arg(long, value_name = "FILE")]
-    junit: Option<PathBuf>,
+    #[command(flatten)]
+    outputs: Outputs,
+    #[command(flatten)]
+    strictness: Strictness,
     /// The directory for the scenario files of failures.
     #[arg(long, default_value = "target/sim-failures", value_name = "DIR")]
     failures: PathBuf,
@@ -80,6 +80,9 @@ pub(super) struct Arguments {
 
 /// A cluster takes three times as long as a single broker, but most of the rules concern clusters.
 const CLUSTER_ONE_IN: u64 = 2;
+
+/// Rewriting the output files takes at most one part in this many of the time.
+const WRITE_TIME_DIVISOR: u32 = 100;
 
 /// State shared by the worker threads.
 struct Fuzz<'a> {
@@ -98,13 +101,24 @@ struct State {
     /// Errors from writing files. They fail the command at the end, but do not stop fuzzing.
     write_errors: Vec<String>,
     progress: Progress,
+    /// When a passing run next updates the output files.
+    write_due: Instant,
 }
 
 pub(super) fn fuzz(arguments: &Arguments) -> CommandResult {
+    let only = [(arguments.cluster, "cluster"), (arguments.single, "single")];
+    let totals = Totals {
+        shard: arguments.shard.map(|shard| shard.to_string()),
+        from: Some(arguments.from),
+        only: only.iter().find(|it| it.0).map(|it| it.1.to_owned()),
+        unfinished: true,
+        ..Totals::default()
+    };
     // Detect unwritable output files now, not after hours of fuzzing.
-    for file in [&arguments.report, &arguments.junit].into_iter().flatten() {
-        fs::write(file, "").map_err(|error| UsageError::of(file.display(), error))?;
-    }
+    arguments
+        .outputs
+        .write(&totals, &[], &[])
+        .map_err(UsageError)?;
     let fuzz = Fuzz {
         arguments,
         started: Instant::now(),
@@ -112,10 +126,8 @@ pub(super) fn fuzz(arguments: &Arguments) -> CommandResult {
         state: Mutex::new(State {
             next: 0,
             corpus: Corpus::default(),
-            totals: Totals {
-                shard: arguments.shard.map(|shard| shard.to_string()),
-                ..Totals::default()
-            },
+            totals,
+            write_due: Instant::now(),
             cases: Vec::new(),
             write_errors: Vec::new(),
             progress: Progress::new(seeds_in_shard(arguments)),
@@ -173,15 +185,7 @@ impl Fuzz<'_> {
             scenario: toml::to_string(&scenario).ok(),
             ..Job::generated(seed, false)
         };
-        let args = String::new();
-        (
-            RunSpec {
-                scenario,
-                seed,
-                args,
-            },
-            job,
-        )
+        (RunSpec::new(scenario, seed, String::new()), job)
     }
 
     /// Returns the next seed's index within this shard, and the seed.
@@ -238,7 +242,7 @@ impl Fuzz<'_> {
             }
             state.progress.print(&format_failure(seed, &spec, report));
         }
-        if self.arguments.junit.is_some() {
+        if self.arguments.outputs.junit.is_some() {
             let (args, violations) = (spec.args, report.violations.clone());
             state.cases.push(Case {
                 seed,
@@ -261,10 +265,21 @@ impl Fuzz<'_> {
             self.corpus_changed.notify_all();
         }
         let State {
-            progress, totals, ..
+            progress,
+            totals,
+            cases,
+            write_due,
+            ..
         } = &mut *state;
         totals.seconds = self.started.elapsed().as_secs_f64();
         progress.show(totals.runs(), || progress_message(totals));
+        let now = Instant::now();
+        if now >= *write_due || !report.violations.is_empty() {
+            totals.cpu_seconds = cpu_time::of_children().as_secs_f64();
+            // The last write reports a lasting error.
+            let _ = self.arguments.outputs.write(totals, cases, &[]);
+            *write_due = now + now.elapsed() * WRITE_TIME_DIVISOR;
+        }
     }
 
     fn finish(self) -> CommandResult {
@@ -276,8 +291,10 @@ impl Fuzz<'_> {
         let totals = &mut state.totals;
         totals.seconds = self.started.elapsed().as_secs_f64();
         totals.cpu_seconds = cpu_time::of_children().as_secs_f64();
+        totals.unfinished = false;
         totals.sort();
         totals.print();
+        totals.print_checked();
         if self.arguments.marks {
             totals.print_marks();
         }
@@ -290,18 +307,24 @@ impl Fuzz<'_> {
         // A short run reaches few marks, and a list of the others would bury a failure.
         let all_reached = !requires_coverage || totals.print_unreached(requires_coverage);
         print_failure_groups(totals);
-        write_files(
-            self.arguments,
-            totals,
-            &state.cases,
-            requires_coverage,
-            &mut state.write_errors,
-        );
+        let mut problems =
+            Vec::from_iter((totals.runs() == 0).then(|| "no seed has run".to_owned()));
+        if self.arguments.strictness.tolerates(&problems) {
+            problems.clear();
+        }
+        if !all_reached {
+            problems.extend(coverage_gaps(totals));
+        }
+        let written = self
+            .arguments
+            .outputs
+            .write(totals, &state.cases, &problems);
+        state.write_errors.extend(written.err());
         for error in &state.write_errors {
             eprintln!("{error}");
         }
         println!("{} passed, {} failed", totals.passed, totals.failed);
-        let passed = totals.failed == 0 && all_reached && state.write_errors.is_empty();
+        let passed = totals.failed == 0 && problems.is_empty() && state.write_errors.is_empty();
         Ok(Status::passed(passed))
     }
 }
@@ -339,6 +362,12 @@ fn run_job(spec: &RunSpec, job: &Job, twice: bool) -> Report {
 
 fn format_failure(seed: u64, spec: &RunSpec, report: &Report) -> String {
     let mut lines = vec![format!("seed {seed} FAILED")];
+    if spec.seed != seed {
+        lines.push(format!(
+            "  a mutation of seed {}: only its file replays it",
+            spec.seed
+        ));
+    }
     let violations = report.violations.iter();
     lines.extend(violations.map(|violation| format!("  VIOLATION {violation}")));
     let twice = match report.violates(DETERMINISM) {
@@ -415,28 +444,12 @@ pub(super) fn comment(text: &str) -> String {
     text.lines().map(|line| format!("# {line}\n")).collect()
 }
 
-fn write_files(
-    arguments: &Arguments,
-    totals: &Totals,
-    cases: &[Case],
-    requires_coverage: bool,
-    write_errors: &mut Vec<String>,
-) {
-    let mut write = |file: &Option<PathBuf>, text: &dyn Fn() -> String| {
-        if let Some(file) = file
-            && let Err(error) = fs::write(file, text())
-        {
-            write_errors.push(format!("{}: {error}", file.display()));
-        }
-    };
-    write(&arguments.report, &|| totals.to_json());
-    write(&arguments.junit, &|| {
-        let unreached = totals.unreached().into_iter().filter(|_| requires_coverage);
-        let unreached: Vec<String> = unreached
-            .map(|(name, description)| {
-                format!("coverage mark {name} was not reached: {description}")
-            })
-            .collect();
-        junit::text(cases, &unreached)
-    });
+fn coverage_gaps(totals: &Totals) -> impl Iterator<Item = String> {
+    let (marks, invariants) = (
+        totals.unreached().into_iter(),
+        totals.unchecked().into_iter(),
+    );
+    marks
+        .map(|(name, text)| format!("coverage mark {name} was not reached: {text}"))
+        .chain(invariants.map(|name| format!("no run evaluated the invariant {name}")))
 }

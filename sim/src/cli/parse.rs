@@ -2,18 +2,12 @@
 
 use std::{str::FromStr, time::Duration};
 
+use crate::scenario::Span;
+
 /// Parses `90s`, `10m` or `2h`.
 pub(super) fn time(text: &str) -> Result<Duration, String> {
     let invalid = || format!("expected a time such as 90s, 10m or 2h, got \"{text}\"");
-    let unit = match text.chars().next_back() {
-        Some('s') => 1,
-        Some('m') => 60,
-        Some('h') => 3600,
-        _ => return Err(invalid()),
-    };
-    let number: u64 = text[..text.len() - 1].parse().map_err(|_| invalid())?;
-    let seconds = number.checked_mul(unit).ok_or_else(invalid)?;
-    Ok(Duration::from_secs(seconds))
+    Span::parse(text).map(|it| it.0).ok_or_else(invalid)
 }
 
 /// A subset of the seeds: `3/8` is the third of eight shards.

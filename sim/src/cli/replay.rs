@@ -3,18 +3,21 @@
 use super::{
     CommandResult, Status, UsageError, command_name, determinism, printable, report,
     source::{RunSpec, Source},
+    strict::Strictness,
 };
-use crate::{log_capture, run, trace_view::TraceViewOptions};
+use crate::{log_capture, trace_view::TraceViewOptions};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
     #[command(flatten)]
     source: Source,
     /// Runs the scenario in two processes instead, and prints the first event that differs.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "strict")]
     twice: bool,
     #[command(flatten)]
     view: TraceViewOptions,
+    #[command(flatten)]
+    strictness: Strictness,
 }
 
 pub(super) fn replay(arguments: &Arguments) -> CommandResult {
@@ -27,19 +30,20 @@ pub(super) fn replay(arguments: &Arguments) -> CommandResult {
         println!("# seed {} generates this scenario", spec.seed);
         println!("{}", spec.scenario.to_toml());
     }
-    run_and_print(&spec, &arguments.view).map(Status::passed)
+    run_and_print(&spec, arguments).map(Status::passed)
 }
 
-fn run_and_print(spec: &RunSpec, view: &TraceViewOptions) -> Result<bool, UsageError> {
-    let outcome = run::run(&spec.scenario, spec.seed, true);
+fn run_and_print(spec: &RunSpec, arguments: &Arguments) -> Result<bool, UsageError> {
+    let (outcome, audit, warnings) = arguments.strictness.run(spec, true)?;
     let command = format!("{} replay {}", command_name(), spec.args);
-    let lines = view.lines(&outcome, &command).map_err(UsageError)?;
+    let lines = arguments
+        .view
+        .lines(&outcome, &command)
+        .map_err(UsageError)?;
     lines
         .iter()
         .for_each(|line| println!("{}", printable(line)));
-    let passed = report::print(&outcome);
-    if !passed {
-        println!("minimize with: {} shrink {}", command_name(), spec.args);
-    }
+    let passed = report::print(&outcome, &audit, &warnings);
+    report::suggest_shrink(&outcome, &spec.args);
     Ok(passed)
 }

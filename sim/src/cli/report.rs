@@ -5,9 +5,13 @@ use std::{
     time::Duration,
 };
 
+use ottla_client::text::escape;
 use serde::{Deserialize, Serialize};
 
-use crate::run::Outcome;
+use crate::{
+    check::registry,
+    run::{Audit, Outcome},
+};
 
 /// The result that a child process prints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -20,6 +24,7 @@ pub(super) struct Report {
     /// The longest write outage of any partition, in milliseconds.
     pub(super) outage_ms: u64,
     pub(super) faults: BTreeMap<String, u64>,
+    pub(super) comparisons: BTreeMap<String, u64>,
     pub(super) marks: BTreeMap<String, u64>,
     pub(super) transitions: BTreeSet<String>,
     pub(super) violations: Vec<ReportedViolation>,
@@ -39,7 +44,7 @@ impl std::fmt::Display for ReportedViolation {
 }
 
 impl Report {
-    pub(super) fn of(outcome: &Outcome) -> Self {
+    pub(super) fn of(outcome: &Outcome, audit: &Audit) -> Self {
         let counts = |counts: &BTreeMap<&'static str, u64>| {
             let counts = counts.iter();
             counts
@@ -54,7 +59,8 @@ impl Report {
             outage_ms: milliseconds(outcome.outage),
             acknowledged: outcome.acknowledged,
             read: outcome.read,
-            faults: counts(&outcome.faults),
+            faults: counts(&audit.injected),
+            comparisons: counts(&audit.comparisons),
             marks: counts(&outcome.marks),
             transitions: outcome.transitions.clone(),
             violations: violations
@@ -90,23 +96,46 @@ fn milliseconds(time: Duration) -> u64 {
 }
 
 /// Prints the result of a run, and returns whether it passed.
-pub(super) fn print(outcome: &Outcome) -> bool {
+pub(super) fn print(outcome: &Outcome, audit: &Audit, warnings: &[String]) -> bool {
     let seconds = outcome.virtual_time.as_secs_f64();
     println!(
         "seed {}: {} events in {seconds:.1} virtual seconds; {} records acknowledged, {} read",
         outcome.seed, outcome.events, outcome.acknowledged, outcome.read
     );
-    if !outcome.faults.is_empty() {
-        println!("faults: {}", counts(outcome.faults.iter()));
+    println!("faults: {}", counts(audit.injected.iter()));
+    for effect in &audit.effects {
+        println!("  {effect}");
     }
+    let mut own = outcome.faults.clone();
+    own.retain(|kind, count| {
+        *count -= audit.injected.get(kind).unwrap_or(&0);
+        *count > 0
+    });
+    println!("faults of the final checks: {}", counts(own.iter()));
+    let (checked, all) = (audit.comparisons.len(), registry::all().count());
+    println!("invariants: {checked} of {all} checked");
     println!("longest write outage: {} ms", outcome.outage.as_millis());
     for violation in &outcome.violations {
         println!("VIOLATION {}", super::printable(violation));
+    }
+    for warning in warnings {
+        println!("WARNING {}", escape(warning));
     }
     let passed = outcome.violations.is_empty();
     println!("{}", if passed { "passed" } else { "FAILED" });
     println!("hash {}", outcome.hash);
     passed
+}
+
+/// Prints the `shrink` command, if the run has a violation that it can preserve.
+pub(super) fn suggest_shrink(outcome: &Outcome, args: &str) {
+    if outcome
+        .violations
+        .iter()
+        .any(|it| it.invariant != "untested_scenario")
+    {
+        println!("minimize with: {} shrink {args}", super::command_name());
+    }
 }
 
 /// Formats counts like `3 kill, 2 stop`.
@@ -115,6 +144,6 @@ pub(super) fn counts<'a>(
 ) -> String {
     counts
         .map(|(name, count)| format!("{count} {name}"))
-        .collect::<Vec<_>>()
-        .join(", ")
+        .reduce(|all, next| format!("{all}, {next}"))
+        .unwrap_or_else(|| "none".to_owned())
 }

@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
-use super::{CommandResult, Status, command_name, report, source, summary::Summary};
-use crate::run;
+use super::{
+    CommandResult, Status, command_name, report, source, strict::Strictness, summary::Summary,
+};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
@@ -15,20 +16,23 @@ pub(super) struct Arguments {
     /// Prints the checked and the violated invariants as JSON.
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    strictness: Strictness,
 }
 
 pub(super) fn run(arguments: &Arguments) -> CommandResult {
     let spec = source::from_file(&arguments.file, arguments.seed)?;
-    let outcome = run::run(&spec.scenario, spec.seed, arguments.json);
+    let (outcome, audit, warnings) = arguments.strictness.run(&spec, arguments.json)?;
     if arguments.json {
-        Summary::of_run(&spec.scenario, &outcome).print();
+        arguments.strictness.tolerates(&warnings);
+        Summary::of_run(&outcome, &audit, warnings).print();
         return Ok(Status::passed(outcome.violations.is_empty()));
     }
-    let passed = report::print(&outcome);
+    let passed = report::print(&outcome, &audit, &warnings);
     if !passed {
         let (command_name, args) = (command_name(), &spec.args);
         println!("replay with a timeline: {command_name} replay {args}");
-        println!("minimize with: {command_name} shrink {args}");
+        report::suggest_shrink(&outcome, args);
     }
     Ok(Status::passed(passed))
 }

@@ -38,10 +38,10 @@ pub(super) fn seed(arguments: &Arguments) -> CommandResult {
         }
         Some(file) => source::from_file(file, Some(seed))?.scenario,
     };
-    let outcome = run::run(&scenario, seed, arguments.events);
+    let (outcome, audit) = run::audited(&scenario, seed, arguments.events);
     let lines = match arguments.events {
         true => determinism::lines(&outcome),
-        false => Report::of(&outcome).to_json(),
+        false => Report::of(&outcome, &audit).to_json(),
     };
     // If this fails, the parent process has exited.
     let _ = stdout().write_all(lines.as_bytes());

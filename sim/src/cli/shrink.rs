@@ -67,11 +67,11 @@ struct ShrinkRun<'a> {
 }
 
 pub(super) fn shrink(arguments: &Arguments) -> CommandResult {
-    let spec = arguments.source.load()?;
+    let (started, spec) = (Instant::now(), arguments.source.load()?);
     let first = run(&spec.scenario, spec.seed);
     let violation = target(arguments, &spec, &first)?;
     println!("{}: {}", spec.args, printable(&violation));
-    let start = explicit(&spec, &violation.invariant, &first);
+    let start = spec.scenario.with_generated_faults(spec.seed);
     let out = arguments
         .out
         .clone()
@@ -85,7 +85,7 @@ pub(super) fn shrink(arguments: &Arguments) -> CommandResult {
     );
     let mut shrink_run = ShrinkRun {
         arguments,
-        started: Instant::now(),
+        started,
         spec: &spec,
         invariant: violation.invariant,
         out,
@@ -136,22 +136,6 @@ fn target(
     }
 }
 
-/// Replaces the scenario's chaos with explicitly timed faults, which replay the same history.
-fn explicit(spec: &RunSpec, invariant: &str, first: &Report) -> Scenario {
-    if spec.scenario.chaos.is_none() {
-        return spec.scenario.clone();
-    }
-    let explicit = spec.scenario.with_generated_faults(spec.seed);
-    let report = run(&explicit, spec.seed);
-    if report.hash != first.hash {
-        println!("the history differs when the generated faults are listed explicitly");
-    }
-    match report.violates(invariant) {
-        true => explicit,
-        false => spec.scenario.clone(),
-    }
-}
-
 fn run(scenario: &Scenario, seed: u64) -> Report {
     let job = Job {
         cluster: false,
@@ -169,14 +153,27 @@ fn seeded(scenario: &Scenario, seed: u64) -> String {
 }
 
 impl ShrinkRun<'_> {
+    fn is_timed_out(&self) -> bool {
+        self.arguments
+            .time
+            .is_some_and(|limit| self.started.elapsed() > limit)
+    }
+
     /// Shrinks until no smaller candidate fails (true) or the time limit expires (false).
     fn run_passes(&mut self, shrinker: &mut Shrinker) -> Result<bool, UsageError> {
         loop {
+            if self.is_timed_out() {
+                return Ok(false);
+            }
             let before = size(shrinker.best());
             let Some(batch) = shrinker.candidates() else {
                 return Ok(true);
             };
-            let batch: Vec<String> = batch.iter().map(Scenario::to_toml).collect();
+            // `to_toml` omits the defaults, which can take longer than the candidate's run.
+            let batch = batch
+                .iter()
+                .map(|it| toml::to_string(it).unwrap_or_default());
+            let batch: Vec<String> = batch.collect();
             let pass = shrinker.pass();
             let Some(first) = self.first_failing(pass, &before, &batch)? else {
                 return Ok(false);
@@ -200,15 +197,11 @@ impl ShrinkRun<'_> {
     ) -> Result<Option<Option<usize>>, UsageError> {
         let known: Vec<Option<bool>> = batch.iter().map(|one| self.verdicts.get(one)).collect();
         let (next, first) = (AtomicUsize::new(0), AtomicUsize::new(batch.len()));
-        let timed_out = || {
-            let limit = self.arguments.time;
-            limit.is_some_and(|limit| self.started.elapsed() > limit)
-        };
         let new_verdicts = Mutex::new(Vec::new());
         let work = || {
             loop {
                 let index = next.fetch_add(1, Ordering::SeqCst);
-                let stop = || first.load(Ordering::SeqCst) < index || timed_out();
+                let stop = || first.load(Ordering::SeqCst) < index || self.is_timed_out();
                 if index >= batch.len() || stop() {
                     return;
                 }
@@ -236,7 +229,7 @@ impl ShrinkRun<'_> {
                 scope.spawn(work);
             }
         });
-        let is_timed_out = timed_out();
+        let is_timed_out = self.is_timed_out();
         let new_verdicts = new_verdicts
             .into_inner()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -273,15 +266,19 @@ impl ShrinkRun<'_> {
 
     fn finish(self, best: &Scenario, finished: bool) -> CommandResult {
         self.progress.end();
-        let report = run(best, best.seed.unwrap_or(1));
-        let mut violations = report.violations.iter();
-        let violation = violations.find(|violation| violation.invariant == self.invariant);
-        let Some(violation) = violation else {
-            println!("the smallest scenario does not fail again: replay it with --twice");
-            return Ok(Status::Failed);
-        };
-        self.write(best, &violation.detail)?;
-        println!("VIOLATION {}", printable(violation));
+        if finished {
+            let report = run(best, best.seed.unwrap_or(1));
+            let mut violations = report.violations.iter();
+            let violation = violations.find(|violation| violation.invariant == self.invariant);
+            let Some(violation) = violation else {
+                println!("the smallest scenario does not fail again: replay it with --twice");
+                return Ok(Status::Failed);
+            };
+            self.write(best, &violation.detail)?;
+            println!("VIOLATION {}", printable(violation));
+        } else {
+            self.write(best, "the smallest so far")?;
+        }
         let (out, runs) = (self.out.display(), self.runs);
         let elapsed = self.started.elapsed().as_secs_f64();
         println!("to   {} in {runs} runs, {elapsed:.0} s: {out}", size(best));

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use ottla_client::text::escape;
 
 use super::UsageError;
-use crate::scenario::Scenario;
+use crate::scenario::{Scenario, review::Review};
 
 /// The default seed for a file without one.
 const DEFAULT_SEED: u64 = 1;
@@ -28,14 +28,11 @@ pub(super) const CLUSTERS_FROM: u64 = 1_000_000_000_000;
 
 /// Generates the scenario of a seed.
 pub(super) fn generated(seed: u64, cluster: bool) -> RunSpec {
-    RunSpec {
-        scenario: match cluster || seed >= CLUSTERS_FROM {
-            true => Scenario::generate_cluster(seed),
-            false => Scenario::generate(seed),
-        },
-        seed,
-        args: seed_args(seed, cluster),
-    }
+    let scenario = match cluster || seed >= CLUSTERS_FROM {
+        true => Scenario::generate_cluster(seed),
+        false => Scenario::generate(seed),
+    };
+    RunSpec::new(scenario, seed, seed_args(seed, cluster))
 }
 
 /// The command-line arguments that select a generated scenario.
@@ -50,6 +47,22 @@ pub(super) struct RunSpec {
     pub(super) seed: u64,
     /// The command-line arguments that reproduce this run.
     pub(super) args: String,
+    /// The contents of its file, unless it is generated.
+    pub(super) text: Option<String>,
+    /// What the file asks for, but no run can test.
+    pub(super) warnings: Vec<String>,
+}
+
+impl RunSpec {
+    pub(super) fn new(scenario: Scenario, seed: u64, args: String) -> Self {
+        Self {
+            scenario,
+            seed,
+            args,
+            text: None,
+            warnings: Vec::new(),
+        }
+    }
 }
 
 impl Source {
@@ -75,12 +88,21 @@ pub(super) fn from_file(file: &Path, seed: Option<u64>) -> Result<RunSpec, Usage
 
 /// Parses the text of a scenario file.
 pub(super) fn from_text(text: &str, seed: Option<u64>) -> Result<RunSpec, String> {
+    // The review comes first, because it knows the line of an invalid setting.
+    let review = toml::from_str(text)
+        .map(|it| Review::of(&it))
+        .unwrap_or_default();
+    if let Some(error) = review.errors.first() {
+        return Err(error.located(text));
+    }
     let scenario = Scenario::from_toml(text).map_err(|error| one_line(&error.to_string()))?;
     let seed = seed.or(scenario.seed).unwrap_or(DEFAULT_SEED);
     Ok(RunSpec {
         scenario,
         seed,
         args: String::new(),
+        text: Some(text.to_owned()),
+        warnings: review.warnings.iter().map(|it| it.located(text)).collect(),
     })
 }
 

@@ -3,13 +3,12 @@
 
 use serde::Serialize;
 
-use super::evidence;
 use crate::{
-    check::Violation,
+    check::{Violation, registry},
+    comparisons::Comparisons,
     event::{Recording, WorkloadEvent},
-    ground_truth, outage,
-    run::Outcome,
-    scenario::Scenario,
+    outage,
+    run::{Audit, Outcome},
 };
 
 #[derive(Debug, Serialize)]
@@ -23,6 +22,10 @@ pub(super) struct Summary {
     /// The invariants that had something to check.
     checked: Vec<&'static str>,
     violated: Vec<Violated>,
+    comparisons: Comparisons,
+    /// What each fault has affected.
+    effects: Vec<String>,
+    warnings: Vec<String>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -35,23 +38,33 @@ struct Violated {
 
 impl Summary {
     /// The summary of a history from clients of real brokers.
-    pub(super) fn of_history(events: &[(u64, WorkloadEvent)], violations: &[Violation]) -> Self {
+    pub(super) fn of_history(
+        events: &[(u64, WorkloadEvent)],
+        violations: &[Violation],
+        comparisons: Comparisons,
+    ) -> Self {
         let timed: Vec<_> = events.iter().map(|(at, work)| (*at, work)).collect();
-        Self::new(&timed, violations, false)
+        Self::new(&timed, violations, comparisons)
     }
 
     /// The summary of a simulated run that kept all its events.
-    pub(super) fn of_run(scenario: &Scenario, outcome: &Outcome) -> Self {
+    pub(super) fn of_run(outcome: &Outcome, audit: &Audit, warnings: Vec<String>) -> Self {
         let recording = outcome.recording.iter();
         let timed: Vec<_> = recording.flat_map(Recording::timed_work).collect();
-        let mut summary = Self::new(&timed, &outcome.violations, true);
+        let mut summary = Self::new(&timed, &outcome.violations, audit.comparisons.clone());
+        summary.effects = audit.effects.iter().map(ToString::to_string).collect();
+        summary.warnings = warnings;
         if !timed.is_empty() {
-            summary.checked.extend(checked_while_running(scenario));
+            summary.checked.extend(["expect", "run"]);
         }
         summary
     }
 
-    fn new(timed: &[(u64, &WorkloadEvent)], violations: &[Violation], is_simulated: bool) -> Self {
+    fn new(
+        timed: &[(u64, &WorkloadEvent)],
+        violations: &[Violation],
+        comparisons: Comparisons,
+    ) -> Self {
         let events: Vec<_> = timed.iter().map(|(_, work)| *work).collect();
         let count =
             |select: fn(&WorkloadEvent) -> bool| events.iter().filter(|work| select(work)).count();
@@ -61,7 +74,13 @@ impl Summary {
             failed: count(|work| matches!(work, WorkloadEvent::GaveUp { .. })),
             read: count(|work| matches!(work, WorkloadEvent::Read { .. })),
             outage_ms: outage.map_or(0, |outage| outage.lasted.as_millis()),
-            checked: evidence::checked(&events, is_simulated),
+            checked: registry::all()
+                .map(|it| it.0)
+                .filter(|it| comparisons.contains_key(it))
+                .collect(),
+            comparisons,
+            effects: Vec::new(),
+            warnings: Vec::new(),
             violated: by_invariant(violations),
         }
     }
@@ -69,18 +88,6 @@ impl Summary {
     pub(super) fn print(&self) {
         println!("{}", serde_json::to_string(self).unwrap_or_default());
     }
-}
-
-/// The invariants of the nodes' state that apply to `scenario`, and the checks of the run itself.
-fn checked_while_running(scenario: &Scenario) -> Vec<&'static str> {
-    let names = ground_truth::INVARIANTS.iter().map(|(name, _)| *name);
-    let applies = |name: &&str| match *name {
-        "invalid_metadata" => true,
-        "wrong_assignment" => scenario.workload.members > 0,
-        "wrong_compaction" => scenario.workload.keyed_clients > 0 && scenario.expects_durability(),
-        _ => scenario.expects_durability(),
-    };
-    names.filter(applies).chain(["expect", "run"]).collect()
 }
 
 fn by_invariant(violations: &[Violation]) -> Vec<Violated> {

@@ -10,8 +10,9 @@ use super::{
     failure_group::{self, FailureGroup},
     report::{self, Report},
 };
+use crate::check::registry;
 
-/// With at least this many seeds, an unreached coverage mark is a failure.
+/// With at least this many seeds, an unreached mark or an unchecked invariant is a failure.
 pub(super) const SEEDS_FOR_MARKS: u64 = 1000;
 
 /// The field names are the JSON keys of `fuzz --report`.
@@ -20,6 +21,15 @@ pub(super) struct Totals {
     /// The shard that these totals cover, such as `3/8`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) shard: Option<String>,
+    /// The value of `--from`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) from: Option<u64>,
+    /// `cluster` or `single`, if only such runs were generated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) only: Option<String>,
+    /// Whether the command was still running when it wrote this.
+    #[serde(default)]
+    pub(super) unfinished: bool,
     pub(super) passed: u64,
     pub(super) failed: u64,
     pub(super) seconds: f64,
@@ -37,6 +47,11 @@ pub(super) struct Totals {
     /// The number of runs that reached each abstract transition.
     #[serde(default)]
     pub(super) transitions: BTreeMap<String, u64>,
+    /// The number of runs that checked each invariant.
+    #[serde(default)]
+    pub(super) checked: BTreeMap<String, u64>,
+    #[serde(default)]
+    pub(super) comparisons: BTreeMap<String, u64>,
     pub(super) causes: Vec<FailureGroup>,
 }
 
@@ -54,6 +69,10 @@ impl Totals {
         *self.outages.entry(report.outage_ms).or_default() += 1;
         sum(&mut self.faults, &report.faults);
         sum(&mut self.marks, &report.marks);
+        sum(&mut self.comparisons, &report.comparisons);
+        for invariant in report.comparisons.keys() {
+            *self.checked.entry(invariant.clone()).or_default() += 1;
+        }
         for transition in &report.transitions {
             *self.transitions.entry(transition.clone()).or_default() += 1;
         }
@@ -71,6 +90,10 @@ impl Totals {
 
     /// Adds the totals of another fuzz run.
     pub(super) fn merge(&mut self, other: &Self) {
+        self.only = other
+            .only
+            .clone()
+            .filter(|_| self.runs() == 0 || self.only == other.only);
         self.passed += other.passed;
         self.failed += other.failed;
         self.seconds += other.seconds;
@@ -85,6 +108,8 @@ impl Totals {
         sum(&mut self.faults, &other.faults);
         sum(&mut self.marks, &other.marks);
         sum(&mut self.transitions, &other.transitions);
+        sum(&mut self.checked, &other.checked);
+        sum(&mut self.comparisons, &other.comparisons);
         for cause in &other.causes {
             let violation = report::ReportedViolation {
                 invariant: cause.invariant.clone(),
@@ -126,6 +151,34 @@ impl Totals {
         all.filter(|mark| !reached(mark.name))
             .map(|mark| (mark.name, mark.says))
             .collect()
+    }
+
+    /// The invariants that a long campaign must have checked, and has not. Some apply only to
+    /// clusters or only to single nodes, and the reports of earlier releases have no counts.
+    pub(super) fn unchecked(&self) -> Vec<&'static str> {
+        let is_required = self.only.is_none() && !self.checked.is_empty();
+        let names = registry::all().map(|it| it.0);
+        names
+            .filter(|it| is_required && !self.checked.contains_key(*it))
+            .collect()
+    }
+
+    /// Prints how many runs checked each invariant, the rarest first.
+    pub(super) fn print_checked(&self) {
+        let runs = |name: &'static str| (self.checked.get(name).copied().unwrap_or(0), name);
+        let mut all: Vec<_> = registry::all().map(|it| runs(it.0)).collect();
+        all.sort_unstable();
+        println!(
+            "invariants: {} of {} checked, by this many runs:",
+            self.checked.len(),
+            all.len()
+        );
+        for row in all.chunks(3) {
+            let cells = row
+                .iter()
+                .map(|(runs, name)| format!("{runs:>6} {name:<26}"));
+            println!("{}", Vec::from_iter(cells).concat().trim_end());
+        }
     }
 
     /// Whether enough seeds ran to require every coverage mark.
@@ -187,7 +240,8 @@ impl Totals {
         }
     }
 
-    /// Prints the unreached coverage marks. Returns false if they fail the command.
+    /// Prints the unreached coverage marks and the unchecked invariants. Returns false if they fail
+    /// the command.
     pub(super) fn print_unreached(&self, required: bool) -> bool {
         let unreached = self.unreached();
         let label = if required {
@@ -198,7 +252,11 @@ impl Totals {
         for (name, description) in &unreached {
             println!("  {label} {name}: {description}");
         }
-        !required || unreached.is_empty()
+        let unchecked = self.unchecked();
+        for name in unchecked.iter().filter(|_| required) {
+            println!("  UNCHECKED {name}: no run evaluated this invariant");
+        }
+        !required || unreached.is_empty() && unchecked.is_empty()
     }
 }
 
@@ -229,6 +287,35 @@ mod tests {
         one.merge(&other);
         assert_eq!(one.unreached(), []);
         assert_eq!(one.passed, 2);
+    }
+
+    #[test]
+    fn campaign_fails_until_some_run_has_checked_each_invariant() {
+        let checking = |is_rare: bool| {
+            let names = registry::all().filter(|it| (it.0 == "torn_transaction") == is_rare);
+            let comparisons = names.map(|it| (it.0.to_owned(), 7)).collect();
+            let mut totals = Totals::default();
+            totals.add(
+                1,
+                &Report {
+                    comparisons,
+                    ..reached(1)
+                },
+            );
+            totals
+        };
+        let mut totals = checking(false);
+        assert_eq!(totals.unchecked(), ["torn_transaction"]);
+        assert!(!totals.print_unreached(true));
+        totals.merge(&checking(true));
+        assert!(totals.print_unreached(true));
+        assert_eq!(
+            (
+                totals.checked["lost_write"],
+                totals.comparisons["lost_write"]
+            ),
+            (1, 7)
+        );
     }
 
     #[test]

@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use ottla_faults::FaultKind;
+
+use super::DiskDevice;
+
 /// The active faults of a disk. They apply until the next [`super::DiskDevice::set_faults`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskFaults {
@@ -53,5 +57,12 @@ impl DiskFaults {
             reads_late: self.reads_late.max(other.reads_late),
             limit_bytes,
         }
+    }
+}
+
+impl DiskDevice {
+    /// The number of operations that faults of this kind have affected.
+    pub(crate) fn hits(&self, kind: FaultKind) -> u64 {
+        self.lock().hits.get(kind.name()).copied().unwrap_or(0)
     }
 }

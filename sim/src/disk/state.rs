@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use ottla_faults::FaultKind;
 
 use super::{
     Cost, DiskFaults, corruption::Misdirection, directory::DirectoryChange,
@@ -29,6 +30,8 @@ pub(super) struct DiskState {
     pub(super) locks: BTreeSet<u64>,
     /// Files that lost data in a failed `syncfs`. Their next sync reports the error.
     pub(super) unreported_errors: BTreeSet<u64>,
+    /// The number of operations that each kind of fault has affected, by its name.
+    pub(super) hits: BTreeMap<&'static str, u64>,
     pub(super) used: u64,
     /// Changes the identity of all files when they are copied.
     pub(super) generation: u64,
@@ -114,6 +117,7 @@ impl DiskState {
             unused: BTreeSet::new(),
             locks: BTreeSet::new(),
             unreported_errors: BTreeSet::new(),
+            hits: BTreeMap::new(),
             used: 0,
             generation: 0,
             next_inode: ROOT + 1,
@@ -159,6 +163,14 @@ impl DiskState {
         }
     }
 
+    /// Counts an operation that a fault affects, and returns `is_hit`.
+    fn count_hit(&mut self, kind: FaultKind, is_hit: bool) -> bool {
+        if is_hit {
+            *self.hits.entry(kind.name()).or_default() += 1;
+        }
+        is_hit
+    }
+
     pub(super) fn draw_delay(&mut self, cost: Cost) -> Duration {
         let random = &mut self.random;
         let delay = match cost {
@@ -168,25 +180,29 @@ impl DiskState {
             Cost::Device if random.chance(1, 50) => random.micros(5_000..=40_000),
             Cost::Device => random.micros(100..=1_500),
         };
+        self.count_hit(
+            FaultKind::SlowDisk,
+            self.faults.slow > 1 && !delay.is_zero(),
+        );
         delay * self.faults.slow.max(1)
     }
 
     /// Whether an operation blocks on a stalled device. This applies to all device operations, and
     /// to reads and opens that miss the page cache.
     pub(super) fn draw_stalled(&mut self, operation: &'static str, cost: Cost) -> bool {
-        self.faults.stalled
+        let is_stalled = self.faults.stalled
             && match cost {
                 Cost::Device => true,
                 Cost::Memory => matches!(operation, "read" | "open") && self.random.chance(1, 4),
-            }
+            };
+        self.count_hit(FaultKind::StallDisk, is_stalled)
     }
 
     /// The delay before an operation starts.
-    pub(super) fn start_delay(&self, operation: &'static str) -> Duration {
-        match operation {
-            "read" => self.faults.reads_late,
-            _ => Duration::ZERO,
-        }
+    pub(super) fn start_delay(&mut self, operation: &'static str) -> Duration {
+        let delay = self.faults.reads_late * u32::from(operation == "read");
+        self.count_hit(FaultKind::LateReads, !delay.is_zero());
+        delay
     }
 
     pub(super) fn draw_effect_first(&mut self) -> bool {
@@ -194,13 +210,14 @@ impl DiskState {
     }
 
     pub(super) fn draw_failure(&mut self, operation: &'static str) -> bool {
-        let rate = match operation {
-            "read" => self.faults.read_errors,
-            "write" | "truncate" => self.faults.write_errors,
-            "sync" | "sync_dir" => self.faults.sync_errors,
-            _ => 0,
+        let (kind, rate) = match operation {
+            "read" => (FaultKind::ReadErrors, self.faults.read_errors),
+            "write" | "truncate" => (FaultKind::WriteErrors, self.faults.write_errors),
+            "sync" | "sync_dir" => (FaultKind::SyncErrors, self.faults.sync_errors),
+            _ => return false,
         };
-        rate > 0 && self.random.chance(u64::from(rate), 10_000)
+        let fails = rate > 0 && self.random.chance(u64::from(rate), 10_000);
+        self.count_hit(kind, fails)
     }
 
     pub(super) fn len(&mut self, inode: u64) -> u64 {
@@ -238,7 +255,7 @@ impl DiskState {
         let free = self.free();
         let mut bytes = bytes;
         let mut result = Ok(());
-        if !bytes.is_empty() && growth > free {
+        if self.count_hit(FaultKind::DiskFull, !bytes.is_empty() && growth > free) {
             // Any prefix of the bytes that fit may have been written before the error.
             let fits = (bytes.len() as u64).saturating_sub(growth - free);
             let accepted = self.random.within(0..=fits);
@@ -247,7 +264,9 @@ impl DiskState {
             self.may_have_failed = true;
         }
         let written = bytes.len();
-        if written > 0 && !self.misdirect(inode, at, &bytes) {
+        let is_misdirected = written > 0 && self.misdirect(inode, at, &bytes);
+        self.count_hit(FaultKind::MisdirectedWrite, is_misdirected);
+        if written > 0 && !is_misdirected {
             self.change(inode, Change::Write { at, bytes });
         }
         (written, result)

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use ottla_core::metadata::{ConfigResource, MetadataImage, PartitionImage};
 use ottla_wire::Uuid;
 
+use crate::comparisons;
+
 pub(super) const NAME: &str = "forgotten_eligible_replica";
 pub(super) const PROMISE: &str = "While the ISR is below min.insync.replicas, a replica that leaves it or is in the ELR stays eligible, unless it may have lost records.";
 
@@ -38,6 +40,7 @@ pub(super) fn find(
         // After an unclean election, the other logs may differ from the leader's.
         return None;
     }
+    comparisons::count(NAME);
     let is_unchanged = |id: i32| {
         image.broker(id).map(|broker| broker.epoch) == broker_epochs.get(&id).copied()
             && image.broker(id).is_some()

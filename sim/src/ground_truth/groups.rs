@@ -5,7 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::settings::{DELIVERY_LIMIT, QUEUE};
+use crate::{
+    comparisons,
+    settings::{DELIVERY_LIMIT, QUEUE},
+};
 
 const SHARED_ASSIGNMENT: &str = "shared_assignment";
 const UNASSIGNED_TASK: &str = "unassigned_task";
@@ -120,6 +123,7 @@ impl GroupLedger {
 
     /// The coordinator has accepted the holder as a member, in a request that was sent at `sent`.
     pub(crate) fn on_confirmed(&mut self, holder: &Holder, sent: u64) -> Option<Finding> {
+        comparisons::count(SHARED_ASSIGNMENT);
         let earlier = self.overlaps.iter_mut().filter(|it| it.since < sent);
         let mut proven = earlier.filter_map(|it| {
             (it.unconfirmed.remove(holder) && it.unconfirmed.is_empty()).then_some(&it.detail)
@@ -143,6 +147,7 @@ impl GroupLedger {
         lock: Option<(u64, u64)>,
     ) -> Option<Finding> {
         let delivery = self.deliveries.entry(record).or_default();
+        comparisons::count(WRONG_DELIVERY);
         let previous = delivery.count;
         let problem = match (lock, &delivery.lock) {
             _ if delivery.final_since.is_some_and(|since| since < sent) => {
@@ -190,6 +195,7 @@ impl GroupLedger {
 
     /// What still keeps the groups from being complete. Each of `tasks` needs one holder.
     pub(crate) fn unfinished(&self, tasks: &[String]) -> Option<Finding> {
+        comparisons::add(UNASSIGNED_TASK, tasks.len());
         let holders = |task: &String| self.holders.get(task).map_or(0, BTreeSet::len);
         if let Some(task) = tasks.iter().find(|task| holders(task) != 1) {
             return Some((
@@ -197,6 +203,7 @@ impl GroupLedger {
                 format!("{task} has {} owners", holders(task)),
             ));
         }
+        comparisons::add(UNDELIVERED_RECORD, self.produced.len());
         let open = self
             .produced
             .iter()

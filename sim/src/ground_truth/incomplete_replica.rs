@@ -15,6 +15,7 @@ use ottla_wire::{Uuid, records::HEADER_LEN};
 
 use super::{Cluster, MetadataHolders, Partitions, premature_claim};
 use crate::{
+    comparisons,
     disk::{DiskDevice, SafeSegment},
     event::batches,
     io::SimIo,
@@ -177,6 +178,7 @@ impl Commits {
         };
         let (isr, elr) = (&partition.isr, &partition.eligible_leader_replicas);
         for &id in isr.iter().chain(elr).filter(|_| committed.end > 0) {
+            comparisons::count(NAME);
             let removed = self.removed_tails.get(&(key, id)).copied();
             if self.holds(cluster, id, dir, committed) {
                 self.excused.remove(&(key, id));

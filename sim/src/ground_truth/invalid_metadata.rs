@@ -2,6 +2,8 @@
 
 use ottla_core::metadata::{MetadataImage, PartitionImage};
 
+use crate::comparisons;
+
 pub(super) const NAME: &str = "invalid_metadata";
 pub(super) const PROMISE: &str = "A partition's leader is an unfenced ISR member, its ISR and ELR are disjoint sets of its replicas, and each change raises its epochs.";
 
@@ -37,6 +39,7 @@ pub(super) fn broken_rule(
             "a leader change kept the leader epoch",
         ),
     ];
+    comparisons::count(NAME);
     let mut broken = rules.into_iter().filter(|(is_broken, _)| *is_broken);
     broken.next().map(|(_, rule)| rule)
 }

@@ -7,7 +7,10 @@ use ottla::quorum::{METADATA_PARTITION_DIR, QUORUM_STATE};
 use ottla_core::quorum::ElectionState;
 
 use super::{Cluster, Server};
-use crate::event::{NodeId, election_state};
+use crate::{
+    comparisons,
+    event::{NodeId, election_state},
+};
 
 pub(super) const NAME: &str = "minority_leader";
 pub(super) const PROMISE: &str =
@@ -44,6 +47,7 @@ impl Votes {
                     && cluster.server(*voter).is_some_and(is_durable)
         };
         let votes: Vec<i32> = voters.iter().copied().filter(has_voted).collect();
+        comparisons::count(NAME);
         if votes.len() * 2 <= voters.len() {
             let detail = format!(
                 "node {id} is leader in epoch {epoch} with the durable votes of {votes:?}; the voters are {voters:?}"

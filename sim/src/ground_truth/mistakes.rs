@@ -6,7 +6,7 @@ use ottla_core::metadata::MetadataImage;
 use ottla_io::Clock;
 
 use super::GroundTruth;
-use crate::{disk::DiskDevice, event::NodeId};
+use crate::{comparisons, disk::DiskDevice, event::NodeId};
 
 pub(super) const DISPLACED_BROKER: (&str, &str) = (
     "displaced_broker",
@@ -74,6 +74,8 @@ impl GroundTruth {
 
     pub(super) fn check_registrations(&mut self, image: &MetadataImage) {
         for broker in image.brokers() {
+            let clones = self.commits.clones.iter().filter(|it| it.0 == broker.id);
+            comparisons::add(DISPLACED_BROKER.0, clones.count());
             let own = self.cluster.server(broker.id).map(|it| it.node.address());
             let address = broker.endpoints.first().and_then(|it| it.host.parse().ok());
             let Some(clone) = address.filter(|_| address != own && self.cluster.servers.len() > 1)

@@ -37,6 +37,7 @@ pub(crate) use self::{
     wrong_compaction::Model,
 };
 use crate::{
+    comparisons,
     event::{NodeId, Recorder},
     io::SimIo,
     probes::{self, Changes, Observer},
@@ -257,7 +258,8 @@ impl GroundTruth {
 
     /// A record whose transaction is open.
     pub(crate) fn first_pending_record(&self) -> Option<String> {
-        transactions::first_pending(&self.models).filter(|_| self.expects_durability)
+        self.expects_durability
+            .then(|| self.ledger.first_pending(&self.models))?
     }
 
     /// The violated invariants of transactions, each with its evidence.
@@ -364,6 +366,7 @@ impl GroundTruth {
     }
 
     fn check_segments(&mut self, id: i32) {
+        comparisons::count(SEGMENT_GAP);
         let server = self.cluster.server(id);
         if let Some((dir, base)) = server.and_then(|it| it.node.disk().possible_segment_gap()) {
             let detail = format!(
@@ -409,13 +412,14 @@ impl GroundTruth {
                 if let Some((_, before)) = before {
                     let leader = self.cluster.server(now.leader);
                     emit_events(leader.map_or(node, |it| it.node.id()), before, now);
-                    let forgotten = forgotten_eligible_replica::find(
-                        image,
-                        &topic.name,
-                        &self.broker_epochs,
-                        (before, now),
-                    );
-                    if let Some(id) = forgotten.filter(|_| self.expects_durability) {
+                    if self.expects_durability
+                        && let Some(id) = forgotten_eligible_replica::find(
+                            image,
+                            &topic.name,
+                            &self.broker_epochs,
+                            (before, now),
+                        )
+                    {
                         let detail = forgotten_eligible_replica::describe(id, &dir, now);
                         self.cluster
                             .report(forgotten_eligible_replica::NAME, id, detail);

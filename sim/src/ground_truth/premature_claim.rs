@@ -5,7 +5,7 @@ use ottla::{broker::Broker, storage::TopicPartition};
 use ottla_core::log::checkpoint::parse_offsets;
 
 use super::{Cluster, Partitions, incomplete_replica::Commits, wrong_compaction::Models};
-use crate::io::SimIo;
+use crate::{comparisons, io::SimIo};
 
 pub(super) const NAME: &str = "premature_claim";
 pub(super) const PROMISE: &str = "A recovery point is durable, acknowledged deletions have reached the whole ISR, and the quorum leader commits only through a record of its own epoch.";
@@ -27,7 +27,9 @@ pub(super) fn on_recovery_points(
             .filter(|log| log.is_online())
             .and_then(|log| log.offsets_if_open());
         let dir = format!("{topic}-{index}");
-        if log.is_some_and(|log| log.log_start < point && point <= log.log_end)
+        let is_in_log = log.is_some_and(|log| log.log_start < point && point <= log.log_end);
+        comparisons::add(NAME, is_in_log.into());
+        if is_in_log
             && !commits.is_durable(cluster, id, &dir, point)
             && !(models.by_dir.contains_key(&dir) && starts_segment(cluster, id, &dir, point))
         {
@@ -58,6 +60,7 @@ pub(super) fn on_deleted(cluster: &mut Cluster, partitions: &Partitions, dir: &s
         let log = logs.find(|log| (log.topic_id(), log.name().partition) == *key);
         let own = log.and_then(|log| log.offsets_if_open());
         let was_wiped = cluster.server(id).is_some_and(|it| it.was_wiped);
+        comparisons::add(NAME, (own.is_some() && !was_wiped).into());
         if let Some(own) = own.filter(|own| own.log_start < start && !was_wiped) {
             let detail = format!(
                 "the deletion of {dir} up to offset {start} is acknowledged, but the log of ISR member {id} starts at {}",
@@ -74,6 +77,7 @@ pub(super) fn on_metadata_commit(cluster: &mut Cluster, broker: &Broker<SimIo>, 
     let leads_others = raft
         .quorum()
         .is_some_and(|quorum| quorum.is_leader() && quorum.voters().iter().count() > 1);
+    comparisons::add(NAME, leads_others.into());
     let own = raft.log().offsets().leader_epoch;
     if let Some(epoch) = raft
         .log()

@@ -5,6 +5,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use ottla_core::recorder::{self, Difference};
 
+use crate::comparisons;
+
 pub(super) const NAME: &str = "replay_divergence";
 pub(super) const PROMISE: &str =
     "Whatever is intact in a node's flight recording replays with identical outputs.";
@@ -26,6 +28,7 @@ pub(crate) fn check_recordings(files: &[RecordingFile]) -> Option<(&'static str,
     for file in files {
         let report = recorder::replay(&file.bytes, guard, None);
         replayed += report.replayed();
+        comparisons::add(NAME, (report.replayed() > 0).into());
         if let Some(difference) = report.differences().next() {
             return Some((NAME, describe(&file.node, difference)));
         }

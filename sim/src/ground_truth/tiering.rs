@@ -13,6 +13,7 @@ use ottla_wire::Uuid;
 
 use super::GroundTruth;
 use crate::{
+    comparisons,
     disk::DiskDevice,
     event::{NodeId, batches},
     hash::digest,
@@ -126,6 +127,7 @@ impl TieredLog {
     fn check_deletion(&self, file: &str, now: u64) -> Result<(), Violation> {
         // A node's clock may run fast.
         let least = DELETE_DELAY.as_nanos() as u64 / 2;
+        comparisons::add(UNASKED_DELETION.0, self.truncated.contains_key(file).into());
         match self.truncated.get(file).is_some_and(|at| now < at + least) {
             true => Err((
                 UNASKED_DELETION.0,
@@ -154,6 +156,7 @@ impl TieredLog {
             .batches
             .range(..offsets.end)
             .filter(|it| it.1.end > offsets.start);
+        comparisons::count(WRONG_REMOTE_LOG.0);
         match stored.eq(committed.map(|(base, it)| (*base, it.digest))) {
             true => Ok(()),
             false => Err(format!(
@@ -280,6 +283,7 @@ impl Tiers {
         }
         for segment in next.segments().iter().filter(|it| !known.contains(it)) {
             let object = objects.get(&format!("{directory}/{}", segment.name()));
+            comparisons::count(MISSING_OBJECT.0);
             let object = object.ok_or_else(|| missing(&segment.name()))?;
             if expects_durability {
                 log.check_segment(segment, object).map_err(wrong)?;
@@ -332,6 +336,7 @@ impl GroundTruth {
         (writer, now): (NodeId, u64),
     ) {
         let is_copy = self.cluster.servers.len() == 1 && self.cluster.id_of(writer).is_none();
+        comparisons::add(UNASKED_DELETION.0, is_copy.into());
         if is_copy && !name.contains("/probes/") {
             let detail = format!("a copy of the cluster has changed {name}");
             self.cluster.report(UNASKED_DELETION.0, -1, detail);
@@ -386,6 +391,7 @@ impl GroundTruth {
                 log.extend(node.disk(), offsets.high_watermark);
             }
             let (dir, start, end) = (&log.dir, offsets.log_start, log.remote_end());
+            comparisons::add(UNTIERED_DELETION.0, (start > 0).into());
             if start > log.first_required(node.id()) {
                 let detail = format!(
                     "{dir} starts at offset {start} on broker {id}, but the remote log ends at {end}"
@@ -399,6 +405,7 @@ impl GroundTruth {
     pub(crate) fn unfinished_tiering(&self, store: &MemoryStore) -> Option<Violation> {
         let lagging = self.tiers.logs.iter().find_map(|(key, log)| {
             let leader = self.cluster.server(self.partitions.get(key)?.1.leader)?;
+            comparisons::count(UNFINISHED_TIERING.0);
             let mut bases = Vec::new();
             leader
                 .node

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use super::wrong_compaction::Models;
 use crate::{
+    comparisons,
     event::Visibility,
     settings::{INPUT, OUTPUT},
 };
@@ -58,6 +59,17 @@ impl Ledger {
             .collect()
     }
 
+    /// A record whose transaction has no marker.
+    pub(super) fn first_pending(&self, models: &Models) -> Option<String> {
+        comparisons::add(HANGING, self.intents.len());
+        models.by_dir.iter().find_map(|(dir, model)| {
+            let mut records = model.log.records.iter();
+            records
+                .find(|(_, it)| it.visibility == Visibility::Pending)
+                .map(|(offset, _)| format!("{dir}@{offset}"))
+        })
+    }
+
     fn torn(&self, models: &Models) -> Option<String> {
         let mut visible = BTreeMap::<String, Vec<String>>::new();
         for (dir, offset, value) in visible_values(models, "") {
@@ -77,6 +89,7 @@ impl Ledger {
             let (offsets, records): (Vec<_>, Vec<_>) =
                 found.iter().partition(|it| it.starts_with("__"));
             let count = records.len() + offsets.len().min(1);
+            comparisons::count(TORN);
             let is_whole = match *intent {
                 Intent::NoCommit => count == 0,
                 Intent::CommitSent(writes) => count == 0 || count == writes,
@@ -122,21 +135,12 @@ fn wrong_copy(models: &Models) -> Option<String> {
         let mut inputs = visible_values(models, &input).map(|(_, offset, _)| offset);
         visible_values(models, output).find_map(|(_, at, value)| {
             let (copied, next) = (value.rsplit(' ').next()?.parse().ok(), inputs.next());
+            comparisons::count(NOT_ONCE);
             (copied != next).then(|| {
                 format!(
                     "{output}@{at} is the copy of offset {copied:?}, but the next input is {next:?}"
                 )
             })
         })
-    })
-}
-
-/// A record whose transaction has no marker.
-pub(super) fn first_pending(models: &Models) -> Option<String> {
-    models.by_dir.iter().find_map(|(dir, model)| {
-        let mut records = model.log.records.iter();
-        records
-            .find(|(_, it)| it.visibility == Visibility::Pending)
-            .map(|(offset, _)| format!("{dir}@{offset}"))
     })
 }

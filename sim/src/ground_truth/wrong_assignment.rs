@@ -9,7 +9,7 @@ use ottla_wire::{
     messages::{RequestHeader, ResponseHeader, SyncGroupRequest, SyncGroupResponse},
 };
 
-use crate::probes::Exchange;
+use crate::{comparisons, probes::Exchange};
 
 pub(super) const NAME: &str = "wrong_assignment";
 pub(super) const PROMISE: &str =
@@ -64,6 +64,7 @@ impl Assignments {
         let response = SyncGroupResponse::decode(&mut decoder, version).ok()?;
         let is_valid =
             response.error_code != 0 || self.sent.get(&generation)?.contains(&response.assignment);
+        comparisons::add(NAME, (response.error_code == 0).into());
         let (group, number) = generation;
         (!is_valid).then(|| {
             format!(

@@ -10,6 +10,7 @@ use ottla_core::metadata::MetadataImage;
 use ottla_wire::Uuid;
 
 use crate::{
+    comparisons,
     disk::DiskDevice,
     event::{RecordLog, StoredRecord, Visibility, batches},
     io::SimIo,
@@ -199,6 +200,7 @@ impl Model {
             let committed = batches(segment).filter(|(it, _)| it.last_offset() < end);
             committed.for_each(|(header, batch)| replica.push(&header, batch));
         });
+        comparisons::count(NAME);
         self.check_replica(&replica, (start, end), now)
     }
 }

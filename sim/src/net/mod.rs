@@ -105,6 +105,11 @@ impl Network {
         self.lock().bytes_sent.get(&link).copied().unwrap_or(0)
     }
 
+    /// The number of connection attempts on a link so far.
+    pub(crate) fn attempts(&self, link: Link) -> u64 {
+        self.lock().attempts.get(&link).copied().unwrap_or(0)
+    }
+
     /// Resets every connection between two nodes and discards data in flight. Returns the number of
     /// connections.
     pub fn reset_between(&self, one: NodeId, other: NodeId) -> usize {

@@ -40,6 +40,8 @@ pub(super) struct NetState {
     pub(super) busy_until: BTreeMap<Link, u64>,
     /// The total number of bytes sent on each link.
     pub(super) bytes_sent: BTreeMap<Link, u64>,
+    /// The number of connection attempts on each link.
+    pub(super) attempts: BTreeMap<Link, u64>,
     /// The microseconds by which lost packets have delayed the traffic from and to each node.
     pub(super) packet_loss_micros: BTreeMap<NodeId, u64>,
     next_connection: u64,
@@ -125,6 +127,7 @@ impl NetState {
             links: BTreeMap::new(),
             busy_until: BTreeMap::new(),
             bytes_sent: BTreeMap::new(),
+            attempts: BTreeMap::new(),
             packet_loss_micros: BTreeMap::new(),
             next_connection: 1,
         }
@@ -222,6 +225,7 @@ impl NetState {
             from: target,
             to: from,
         };
+        *self.attempts.entry(forward).or_default() += 1;
         let powered = self.hosts.get(&target).is_some_and(|host| host.powered);
         if !powered || self.is_partitioned(forward) || self.is_partitioned(back) {
             return Attempt::NoResponse;

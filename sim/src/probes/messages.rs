@@ -41,6 +41,8 @@ struct Held {
 pub(super) struct Messages {
     rules: BTreeMap<u64, MessageRule>,
     next_rule: u64,
+    /// The number of messages that each rule has affected.
+    hits: BTreeMap<u64, u64>,
     held: Vec<Held>,
     released: Vec<PipeId>,
 }
@@ -74,12 +76,14 @@ pub(crate) fn begin_rule(rule: MessageRule) -> u64 {
     with(|notes| begin(&mut notes.messages)).unwrap_or_default()
 }
 
-/// Deactivates a rule. Returns the pipes that it still holds, which the caller must release.
-pub(crate) fn end_rule(id: u64) -> Vec<PipeId> {
+/// Deactivates a rule. Returns how many messages it has affected, and the pipes that it still
+/// holds, which the caller must release.
+pub(crate) fn end_rule(id: u64) -> (u64, Vec<PipeId>) {
     let end = |messages: &mut Messages| {
         messages.rules.remove(&id);
         let held = messages.held.extract_if(.., |held| held.rule == id);
-        held.map(|held| held.pipe).collect()
+        let hits = messages.hits.remove(&id).unwrap_or(0);
+        (hits, held.map(|held| held.pipe).collect())
     };
     with(|notes| end(&mut notes.messages)).unwrap_or_default()
 }
@@ -95,6 +99,7 @@ pub(crate) fn on_message(message: ProtocolEvent, ends: Occurrence, pipe: PipeId)
                     .per_10000
                     .is_none_or(|rate| random.chance(rate.into(), 10_000))
         })?;
+        *messages.hits.entry(id).or_default() += 1;
         if rule.per_10000.is_none() {
             messages.rules.remove(&id);
         }

@@ -44,9 +44,8 @@ impl Harness {
         let unfinished = || {
             ground_truth::with(|it| {
                 it.groups.is_draining = true;
-                it.groups
-                    .unfinished(&tasks)
-                    .filter(|_| it.expects_durability)
+                it.expects_durability
+                    .then(|| it.groups.unfinished(&tasks))?
             })
         };
         while let Some((invariant, detail)) =

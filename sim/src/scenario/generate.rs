@@ -46,6 +46,7 @@ impl Scenario {
         scenario.maybe_secure(seed);
         scenario.maybe_tier(seed);
         scenario.maybe_compact(seed);
+        scenario.maybe_remove_faults(seed);
         scenario
     }
 
@@ -292,6 +293,7 @@ impl Scenario {
         scenario.maybe_tier(seed);
         scenario.maybe_compact(seed);
         scenario.maybe_add_mistakes(seed);
+        scenario.maybe_remove_faults(seed);
         scenario
     }
 

@@ -11,7 +11,7 @@
 //! Every candidate has fewer faults, fewer keys or lower numbers than its source, so the passes
 //! terminate.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use toml::{Table, Value};
 
@@ -24,7 +24,9 @@ use crate::scenario::{
 type Pass = fn(&Scenario, u32) -> Option<Vec<Scenario>>;
 
 /// All passes. Those that shorten the run come first, which speeds up the others.
-pub(super) const ALL: [(&str, Pass); 4] = [
+pub(super) const ALL: [(&str, Pass); 6] = [
+    ("later faults", later_faults),
+    ("kinds of faults", kinds),
     ("faults", faults),
     ("length", length),
     ("settings", settings),
@@ -55,6 +57,32 @@ const NEVER_CHANGED: [&str; 5] = [
     "faults.fault",
     "faults.when.optional",
 ];
+
+/// Keeps only the first faults. The history is the same up to the first one that is removed, so
+/// this also works for a failure that needs rare timing.
+fn later_faults(scenario: &Scenario, level: u32) -> Option<Vec<Scenario>> {
+    let keeping = |count: i64| {
+        let mut smaller = scenario.clone();
+        smaller.faults.sort_by_key(|fault| fault.at);
+        smaller.faults.truncate(count as usize);
+        smaller
+    };
+    let counts = lower(scenario.faults.len() as i64, 0, 1);
+    (level == 0).then(|| counts.into_iter().map(keeping).collect())
+}
+
+/// Removes all faults of one kind, the most frequent kind first.
+fn kinds(scenario: &Scenario, level: u32) -> Option<Vec<Scenario>> {
+    let kinds: BTreeSet<_> = scenario.faults.iter().map(|it| it.fault.name()).collect();
+    let without = |kind| {
+        let mut smaller = scenario.clone();
+        smaller.faults.retain(|it| it.fault.name() != kind);
+        smaller
+    };
+    let mut smaller: Vec<_> = kinds.into_iter().map(without).collect();
+    smaller.sort_by_key(|it| it.faults.len());
+    (level == 0).then_some(smaller)
+}
 
 /// Removes faults: all, then halves, quarters and so on, down to single faults.
 fn faults(scenario: &Scenario, level: u32) -> Option<Vec<Scenario>> {

@@ -8,6 +8,7 @@
 //! `text` renders for a terminal.
 
 mod builder;
+mod excerpt;
 mod files;
 mod json;
 mod lanes;

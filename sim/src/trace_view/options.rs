@@ -8,7 +8,7 @@ use std::{
 
 use clap::Args;
 
-use super::{TraceView, page};
+use super::{TraceView, excerpt::PAGE_ITEMS_MAX, page};
 use crate::{event::write_lines, run::Outcome};
 
 /// The output options of `replay`. By default it prints every event.
@@ -26,7 +26,8 @@ pub struct TraceViewOptions {
     /// Writes the clients' history as JSON lines, the input format of `check`.
     #[arg(long, value_name = "FILE")]
     pub history: Option<PathBuf>,
-    /// Includes network transfers and disk reads in the page or lane.
+    /// Includes network transfers and disk reads in the page or lane, and all events of a long
+    /// failed run in the page.
     #[arg(long)]
     pub all: bool,
 }
@@ -38,7 +39,7 @@ impl TraceViewOptions {
         let Some(recording) = &outcome.recording else {
             return Err("the run retained no events to show".to_owned());
         };
-        let view = TraceView::new(recording, &outcome.violations, self.all);
+        let mut view = TraceView::new(recording, &outcome.violations, self.all);
         let mut lines = view.violations(recording, again);
         if let Some(record) = &self.record {
             lines.extend(view.record_trace(recording, record)?);
@@ -47,7 +48,14 @@ impl TraceViewOptions {
             lines.extend(view.lane(recording, lane)?);
         }
         if let Some(file) = &self.html {
-            let page = page(&view, recording, outcome, again);
+            let mut title = again.to_owned();
+            if !self.all && view.reduce(PAGE_ITEMS_MAX) {
+                let note =
+                    "the page shows what led to the first violation; --all shows the whole run";
+                title = format!("{title}  # {note}");
+                lines.push(note.to_owned());
+            }
+            let page = page(&view, recording, outcome, &title);
             fs::write(file, page).map_err(|error| format!("{}: {error}", file.display()))?;
             lines.push(format!("trace view: {}", file.display()));
         }

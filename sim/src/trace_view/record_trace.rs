@@ -127,7 +127,7 @@ impl From<Persisted> for StepKind {
 /// The traces of all records of a run.
 #[derive(Debug, Default)]
 pub struct RecordTraces {
-    steps: BTreeMap<RecordKey, Vec<Step>>,
+    pub(super) steps: BTreeMap<RecordKey, Vec<Step>>,
     /// The last known record at each offset.
     by_offset: BTreeMap<Arc<str>, BTreeMap<i64, RecordId>>,
     /// The committed offsets, by group and partition.

@@ -12,6 +12,7 @@ use ottla_io::Clock as _;
 
 use super::producer::short_timeouts;
 use crate::{
+    comparisons,
     event::{Recorder, StoredRecord, TopicPartition, headers_digest},
     ground_truth::{self, Model},
     io::SimIo,
@@ -52,7 +53,8 @@ impl ModelClient {
     ) {
         let now = self.recorder.lock().last_at();
         let checked = ground_truth::with(|it| it.model(dir).map(|model| check(model, now)));
-        if let Some(Err(detail)) = checked.flatten() {
+        let checked = checked.flatten().inspect(|_| comparisons::count(invariant));
+        if let Some(Err(detail)) = checked {
             self.report(invariant, format!("{dir}: {detail}"));
         }
     }

@@ -1,7 +1,7 @@
 //! Bit rot: bits flip in data that is already durable.
 
 use super::Harness;
-use crate::scenario::Fault;
+use crate::{effects, scenario::Fault};
 
 /// Log segments by default, because consumers would see their corruption.
 const FILES: &str = ".log";
@@ -17,6 +17,7 @@ impl Harness {
         for (path, bit) in flipped {
             let what = format!("bit {bit} of {path} has flipped");
             self.record_fault(fault, &format!("of bit {bit} of {path}"));
+            effects::add("bit", 1);
             self.record_possible_loss(what);
         }
     }

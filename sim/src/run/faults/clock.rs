@@ -5,6 +5,7 @@ use ottla_faults::defaults::AHEAD_MS;
 
 use super::{Harness, conditions::Condition};
 use crate::{
+    effects,
     scenario::{Fault, FaultKind},
     wall::{Drift, WallError},
 };
@@ -25,6 +26,7 @@ pub(super) fn condition(harness: &Harness, fault: &Fault) -> Condition {
 
 impl Harness {
     pub(super) fn jump(&self, fault: &Fault) {
+        effects::add("clock", 1);
         let ahead = fault.with.ahead_ms.unwrap_or(AHEAD_MS);
         self.node(&fault.node).wall().jump(ahead);
         self.record_fault(fault, &format!("by {ahead} ms"));

@@ -2,6 +2,7 @@
 
 use super::Harness;
 use crate::{
+    effects,
     probes::{self, MessageRule, Treatment},
     scenario::Fault,
 };
@@ -20,7 +21,9 @@ impl Harness {
             until: fault.with.until,
         });
         self.world().clock().sleep(fault.lasts.0).await;
-        for pipe in probes::end_rule(rule) {
+        let (hits, held) = probes::end_rule(rule);
+        effects::add("message", hits);
+        for pipe in held {
             self.world().network().release(pipe);
         }
     }

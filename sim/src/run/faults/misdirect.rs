@@ -1,7 +1,7 @@
 //! Misdirected write: the next write overwrites other data and is missing at its intended position.
 
 use super::Harness;
-use crate::scenario::Fault;
+use crate::{effects, scenario::Fault};
 
 const FILES: &str = ".log";
 
@@ -10,6 +10,9 @@ impl Harness {
         let files = fault.with.files.as_deref().unwrap_or(FILES);
         self.record_fault(fault, "armed for the next write");
         self.record_possible_loss(format!("the next write to {files} is misdirected"));
-        self.server(&fault.node).node().disk().misdirect_next(files);
+        let (disk, kind) = (self.server(&fault.node).node().disk().clone(), fault.fault);
+        disk.misdirect_next(files);
+        let before = disk.hits(kind);
+        effects::add_later("write", move || (disk.hits(kind) > before).into());
     }
 }

@@ -15,6 +15,7 @@ use ottla_core::journal::{BLOCK, Contents, Defect, JOURNAL_FILE, Token};
 use super::Harness;
 use crate::{
     disk::DiskDevice,
+    effects,
     event::EventKind,
     ground_truth::{self, MetadataHolders},
     random::SimRandom,
@@ -117,6 +118,7 @@ impl Harness {
         let clone = server.copy();
         self.record_fault(fault, "starts");
         ground_truth::with(|it| it.on_cloned(server.node().id(), clone.node().disk()));
+        effects::add("node", 1);
         clone.start();
         let run = async {
             let registers = async {
@@ -159,6 +161,7 @@ impl Harness {
                 self.world().recorder().record(node, EventKind::Fault(text));
                 return;
             };
+            effects::add("disk", 1);
             self.record_fault(fault, &detail);
             ground_truth::with(|it| it.on_mishandled(node, holders));
         };

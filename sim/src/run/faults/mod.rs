@@ -14,6 +14,7 @@ mod firewall;
 mod half_open;
 mod io_errors;
 mod messages;
+mod meters;
 mod misdirect;
 mod mistakes;
 mod network_partition;
@@ -33,6 +34,7 @@ use conditions::Condition;
 pub(super) use self::conditions::Conditions;
 use super::harness::Harness;
 use crate::{
+    effects,
     event::{EventKind, NodeId, WorkloadEvent},
     ground_truth,
     probes::{self, Treatment},
@@ -114,8 +116,12 @@ impl Harness {
     async fn hold_condition(&self, fault: &Fault, condition: Condition) {
         let node = self.node(&fault.node).id();
         self.record_fault(fault, "begins");
+        let meters = self.meters(fault.fault, &condition);
         let number = self.conditions().begin(self.world(), condition);
         self.world().clock().sleep(fault.lasts.0).await;
+        for (unit, read) in meters {
+            effects::add(unit, read());
+        }
         self.conditions().end(self.world(), number);
         let what = EventKind::Fault(format!("{} ends", fault.fault));
         self.world().recorder().record(node, what);
@@ -146,6 +152,7 @@ impl Harness {
 
     /// Heals all remaining faults. Clock jumps are permanent.
     pub(super) fn heal(&self) {
+        self.world().recorder().end_injection();
         self.conditions().end_all(self.world());
         probes::set_buggify(None);
         self.world()

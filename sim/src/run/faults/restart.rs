@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Harness;
-use crate::{event::EventKind, scenario::Fault, server::Server};
+use crate::{effects, event::EventKind, scenario::Fault, server::Server};
 
 /// How long a clean shutdown may take before the operator kills the broker.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -49,6 +49,7 @@ impl Harness {
         if !is_aimed && mode == StopMode::PowerLoss && random.chance(1, 3) {
             self.wait_for_split_header(server).await;
         }
+        effects::add("node", 1);
         match mode {
             StopMode::Kill => server.kill(),
             StopMode::Stop => self.stop_server(server).await,

@@ -7,6 +7,7 @@ use ottla_core::log::remote::{ledger, names};
 
 use super::Harness;
 use crate::{
+    effects,
     event::EventKind,
     random::SimRandom,
     scenario::{Fault, FaultKind},
@@ -28,10 +29,11 @@ impl Harness {
         };
         let node = self.node(&fault.node).id();
         self.record_fault(fault, "begins");
-        self.world()
+        let hits = self
+            .world()
             .bucket()
-            .inject(node, store_fault, fault.lasts.0)
-            .await;
+            .inject(node, store_fault, fault.lasts.0);
+        effects::add("store request", hits.await);
         let what = EventKind::Fault(format!("{} ends", fault.fault));
         self.world().recorder().record(node, what);
     }
@@ -52,6 +54,7 @@ impl Harness {
                     .record(self.node(&fault.node).id(), what);
             }
             FaultKind::WrongStore => {
+                effects::add("node", 1);
                 self.restart_with_store(fault, true).await;
                 clock.sleep(fault.lasts.0).await;
                 self.restart_with_store(fault, false).await;
@@ -59,6 +62,7 @@ impl Harness {
             FaultKind::RestoreManifest => {
                 let (name, contents) = manifests.swap_remove(random.index(manifests.len()));
                 clock.sleep(fault.lasts.0).await;
+                effects::add("manifest", 1);
                 self.record_fault(fault, &name);
                 bucket.restore(&name, random.chance(2, 3).then_some(contents));
                 // A take-over of the wrong store would need a second one.
@@ -120,6 +124,7 @@ impl Harness {
                 "from a backup"
             },
         );
+        effects::add("node", 1);
         clone.start();
         clock.sleep(fault.lasts.0).await;
         clone.kill();

@@ -4,6 +4,7 @@ use futures_util::future::{Either, join_all, select};
 
 use super::Harness;
 use crate::{
+    effects::{self, Skipped},
     event::{EventKind, NodeId},
     ground_truth,
     probes::{self, Occurrence},
@@ -16,7 +17,7 @@ impl Harness {
         let occurrence = match &fault.when {
             None => None,
             Some(trigger) => match self.wait_for(trigger, &fault, end).await {
-                None => return,
+                None => return effects::skip(Skipped::UnfiredTrigger),
                 fired => fired,
             },
         };
@@ -37,6 +38,9 @@ impl Harness {
         };
         let mut nodes = self.targets(&fault.node, occurrence);
         nodes.retain(|node| self.is_broker(node) || !fault.fault.is_broker_only());
+        if nodes.is_empty() {
+            effects::skip(Skipped::NoTarget);
+        }
         join_all(nodes.into_iter().map(inject)).await;
     }
 

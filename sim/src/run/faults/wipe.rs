@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use super::Harness;
 use crate::{
-    event::WorkloadEvent, ground_truth, scenario::Fault, server::Server, workload::consumer,
+    effects, event::WorkloadEvent, ground_truth, scenario::Fault, server::Server,
+    workload::consumer,
 };
 
 /// How long the operator waits for the UnregisterBroker response.
@@ -23,6 +24,7 @@ impl Harness {
             if self.is_single_node() {
                 self.record_total_data_loss(server);
             }
+            effects::add("disk", 1);
             server.node().disk().wipe();
             ground_truth::with(|ground_truth| ground_truth.on_wiped(server.node().id()));
             if fault.with.unregisters {

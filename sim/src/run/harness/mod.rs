@@ -15,6 +15,7 @@ use ottla_client::admin::NewTopic;
 use self::final_phases::StopSignals;
 use super::{application::Main, clients::Client, faults::Conditions};
 use crate::{
+    effects,
     event::{EventKind, NodeId, TopicPartition, WorkloadEvent},
     ground_truth::GroundTruth,
     net::Link,
@@ -374,6 +375,7 @@ impl Harness {
         if client.node.process().is_none() {
             return;
         }
+        effects::add("node", 1);
         if loses_power {
             client.node.lose_power();
         } else {
@@ -398,14 +400,15 @@ impl Harness {
                 self.clone().watch_metadata(lag_max, end),
             ));
         }
-        for fault in scenario.schedule(&mut random) {
+        for (index, fault) in scenario.indexed_schedule(&mut random) {
             self.world().clock().sleep_until(at(fault.at.0)).await;
             let harness = self.clone();
-            let cause = format!(
-                "fault {} of {} at {:?}",
-                fault.fault, fault.node, fault.at.0
-            );
-            let inject = async move { harness.inject_when_due(fault, end).await };
+            let name = format!("{} of {} at {:?}", fault.fault, fault.node, fault.at.0);
+            let cause = format!("fault {name}");
+            let inject = async move {
+                effects::begin(name, index);
+                harness.inject_when_due(fault, end).await;
+            };
             tasks.push(madsim::task::spawn(
                 self.world().recorder().caused(cause, inject),
             ));

@@ -26,7 +26,7 @@ impl GroupClient {
     /// Reports the finding of `check`, unless the run may lose committed records.
     fn check(&self, check: impl FnOnce(&mut GroupLedger) -> Option<Finding>) {
         let finding =
-            ground_truth::with(|it| check(&mut it.groups).filter(|_| it.expects_durability));
+            ground_truth::with(|it| it.expects_durability.then(|| check(&mut it.groups))?);
         if let Some((invariant, detail)) = finding.flatten() {
             self.client.report(invariant, detail);
         }

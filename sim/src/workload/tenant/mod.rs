@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 use self::model::Model;
 use super::raw::{RawClient, RawError};
-use crate::{event::Recorder, io::SimIo, random::SimRandom};
+use crate::{comparisons, event::Recorder, io::SimIo, random::SimRandom};
 
 const WRONG_AUTHENTICATION: &str = "wrong_authentication";
 const WRONG_AUTHORIZATION: &str = "wrong_authorization";
@@ -293,6 +293,7 @@ impl Tenant {
         }
         // If the session is still open, the same process has handled the logins.
         self.honors_marker(session).await?;
+        comparisons::count(WRONG_AUTHENTICATION);
         match accepted {
             [false, true] => Ok(()),
             [true, _] => Err(self.report(

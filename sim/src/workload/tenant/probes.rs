@@ -20,7 +20,7 @@ use super::{
     model::{GROUP, NEW_TOPIC},
     requests::{self, NO_PARTITION},
 };
-use crate::workload::raw::RawClient;
+use crate::{comparisons, workload::raw::RawClient};
 
 const TOPIC: ResourceType = ResourceType::TOPIC;
 
@@ -50,6 +50,7 @@ impl Tenant {
             RequestTimedOut | NotController => return Err(Abandon),
             _ => false,
         };
+        comparisons::count(WRONG_AUTHORIZATION);
         if is_denied == is_allowed {
             let acls: Vec<_> = self.model.acls.iter().map(ToString::to_string).collect();
             let (code, host, acls) = (code.name(), &self.model.host, acls.join("; "));

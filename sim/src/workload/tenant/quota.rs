@@ -9,7 +9,7 @@ use super::{
     Abandon, Tenant, WRONG_THROTTLING,
     requests::{self, NO_PARTITION},
 };
-use crate::workload::raw::RawClient;
+use crate::{comparisons, workload::raw::RawClient};
 
 pub(super) const BYTES_PER_SECOND: u32 = 20_000;
 /// What a quota allows at once, given a secured cluster's `quota.window.num`.
@@ -48,6 +48,7 @@ impl Tenant {
             let due = unmuted_by + LATENCY_MAX + loss.saturating_sub(loss_before);
             let other = bystander.call(&request, 9).await?.throttle_time_ms;
             let other_due = responded + LATENCY_MAX + packet_loss_delay().saturating_sub(loss);
+            comparisons::count(WRONG_THROTTLING);
             let problem = if time_for(sent) > BURST + responded + ROUNDING {
                 format!("the broker accepted {sent} bytes in {responded:?}")
             } else if throttle > time_for(size + OVERHEAD_BYTES) + ROUNDING {

@@ -16,6 +16,7 @@ use super::{
     record,
 };
 use crate::{
+    comparisons,
     event::TopicPartition,
     ground_truth::Intent,
     random::SimRandom,
@@ -95,6 +96,7 @@ impl Transactor<'_> {
     async fn send(&mut self, step: Step) -> Result<(), RawError> {
         let message = self.message(step);
         self.sent.push(message.clone());
+        comparisons::add(FAILED, self.plan.is_fault_free.into());
         let next = self.connections.send(&message).await?;
         if std::mem::replace(&mut self.sender.producer, next) != next {
             self.sequences.clear();

@@ -3,6 +3,8 @@
 #![cfg(madsim)]
 #![expect(clippy::unwrap_used, reason = "it is a test")]
 
+mod strict;
+
 use std::{
     fs,
     path::PathBuf,

@@ -1,0 +1,89 @@
+//! What each scheduled fault has really affected. A fault that met nothing has tested nothing.
+//!
+//! An effect belongs to the fault whose future reports it. Effects are no part of the history.
+
+use std::{cell::RefCell, collections::BTreeMap, fmt};
+
+use crate::cause::{self, CauseId};
+
+/// The result of one fault of the schedule.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Effect {
+    /// The kind, the target and the time.
+    pub(crate) fault: String,
+    /// Its position among the scenario's `faults`. `None` if `chaos` has generated it.
+    pub(crate) index: Option<usize>,
+    /// How many things of each kind it has affected. No count is zero.
+    pub(crate) affected: BTreeMap<&'static str, u64>,
+    /// Why it was not injected.
+    pub(crate) skipped: Option<Skipped>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Skipped {
+    UnfiredTrigger,
+    NoTarget,
+}
+
+impl fmt::Display for Effect {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let counts = self
+            .affected
+            .iter()
+            .map(|(unit, count)| format!("{count} {unit}{}", if *count == 1 { "" } else { "s" }));
+        write!(f, "{} ", self.fault)?;
+        match self.skipped {
+            Some(Skipped::UnfiredTrigger) => f.write_str("was not triggered"),
+            Some(Skipped::NoTarget) => f.write_str("had no target"),
+            None if self.affected.is_empty() => f.write_str("had no effect"),
+            None => write!(f, "affected {}", Vec::from_iter(counts).join(", ")),
+        }
+    }
+}
+
+type Count = (&'static str, Box<dyn FnOnce() -> u64>);
+
+thread_local! {
+    // Each run has its own thread.
+    static FAULTS: RefCell<BTreeMap<CauseId, (Effect, Vec<Count>)>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+/// The current future injects this fault.
+pub(crate) fn begin(fault: String, index: Option<usize>) {
+    let effect = Effect {
+        fault,
+        index,
+        ..Effect::default()
+    };
+    FAULTS.with_borrow_mut(|it| it.insert(cause::current(), (effect, Vec::new())));
+}
+
+fn update(change: impl FnOnce(&mut (Effect, Vec<Count>))) {
+    FAULTS.with_borrow_mut(|it| it.get_mut(&cause::current()).map(change));
+}
+
+pub(crate) fn skip(why: Skipped) {
+    update(|it| it.0.skipped = Some(why));
+}
+
+/// `unit` is a noun whose plural ends in "s".
+pub(crate) fn add(unit: &'static str, count: u64) {
+    add_later(unit, move || count);
+}
+
+/// For an effect that is known only at the end of the run.
+pub(crate) fn add_later(unit: &'static str, count: impl FnOnce() -> u64 + 'static) {
+    update(|it| it.1.push((unit, Box::new(count))));
+}
+
+/// The effects, in the order of the schedule.
+pub(crate) fn take() -> Vec<Effect> {
+    let finish = |(mut effect, counts): (Effect, Vec<Count>)| {
+        for (unit, count) in counts {
+            *effect.affected.entry(unit).or_default() += count();
+        }
+        effect.affected.retain(|_, count| *count > 0);
+        effect
+    };
+    FAULTS.take().into_values().map(finish).collect()
+}
