@@ -28,6 +28,7 @@ points! {
     LATE_ELECTION_OUTPUT = "late-election-output": "A voter pauses before it persists, sends or applies a decision.",
     LATE_COORDINATOR_COMMIT = "late-coordinator-commit": "A coordinator learns late that its append is committed.",
     LATE_HEARTBEAT = "late-heartbeat": "A broker pauses before it sends a heartbeat or its registration.",
+    LATE_JOURNAL_FRAME = "late-journal-frame": "The journal pauses between building a frame and writing it.",
     LATE_SEGMENT_SWAP = "late-segment-swap": "The log cleaner pauses before it replaces segments.",
     LATE_VERIFICATION = "late-verification": "A leader learns late that the coordinator has confirmed a transactional write.",
     LATE_MARKERS = "late-markers": "A transaction coordinator pauses before it sends markers.",

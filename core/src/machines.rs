@@ -7,8 +7,13 @@ pub static MACHINES: &[&Machine] = &[
     &crate::broker_lifecycle::probe::MACHINE,
     &crate::controller::probe::MACHINE,
     &crate::group::probe::MACHINE,
+    &crate::group::server_assigned::probe::MACHINE,
+    &crate::journal::probe::MACHINE,
+    &crate::log::remote::manager::probe::MACHINE,
     &crate::partition::probe::MACHINE,
     &crate::quorum::probe::MACHINE,
+    &crate::replica::probe::MACHINE,
+    &crate::share::leader::probe::MACHINE,
     &crate::transaction::probe::MACHINE,
 ];
 

@@ -4,6 +4,7 @@
 //! pair of state and input as coverage, and can trigger a fault when a facet is entered or an input
 //! arrives. In a production build [`ENABLED`] is false, and the compiler removes all of this.
 
+use alloc::sync::Arc;
 use core::time::Duration;
 
 #[doc(hidden)]
@@ -63,6 +64,8 @@ pub trait Listener: Sync {
     fn on_transition(&self, machine: &'static Machine, from: State, input: &'static str, to: State);
     /// Whether to take the unusual path at `point` now. The delay is for points that pause.
     fn force(&self, point: &'static Point) -> Option<Duration>;
+    /// See [`replica_stepped`].
+    fn on_replica_stepped(&self, _topic: &Arc<str>, _partition: i32) {}
 }
 
 #[cfg(madsim)]
@@ -87,7 +90,32 @@ fn listener() -> Option<&'static dyn Listener> {
     None
 }
 
+/// Names a replica that has handled an input. A machine does not know its own partition.
+#[doc(hidden)]
+#[inline(always)]
+pub fn replica_stepped(topic: &Arc<str>, partition: i32) {
+    if let Some(listener) = listener() {
+        listener.on_replica_stepped(topic, partition);
+    }
+}
+
 impl Machine {
+    /// Runs one step of `machine`, and reports it.
+    #[inline(always)]
+    pub(crate) fn observe<M, T>(
+        &'static self,
+        (machine, input): (&mut M, &'static str),
+        state: impl Fn(&M) -> State,
+        step: impl FnOnce(&mut M) -> T,
+    ) -> T {
+        let from = ENABLED.then(|| state(machine));
+        let result = step(machine);
+        if let Some(from) = from {
+            self.report((from, input), state(machine));
+        }
+        result
+    }
+
     /// Reports a step, from the state and input kind that were sampled before it.
     pub(crate) fn report(&'static self, (from, input): (State, &'static str), to: State) {
         if let Some(listener) = listener() {
@@ -98,9 +126,10 @@ impl Machine {
 
 /// Defines `INPUTS`, and `kind`, which names an input. A variant that wraps another enum can be
 /// split into that enum's variants. The match is exhaustive, so a new variant must be added.
+/// `$call` names a method that changes the state without an input.
 macro_rules! input_kinds {
-    ($input:ident { $($variant:ident)* } $($pattern:pat => $inner:ident: $enum:ident { $($part:ident)* })?) => {
-        const INPUTS: &[&str] = &[$(stringify!($variant),)* $($(stringify!($part),)*)?];
+    ($input:ident $(, $call:literal)? { $($variant:ident)* } $($pattern:pat => $inner:ident: $enum:ident { $($part:ident)* })?) => {
+        const INPUTS: &[&str] = &[$($call,)? $(stringify!($variant),)* $($(stringify!($part),)*)?];
 
         pub(super) fn kind(input: &$input) -> &'static str {
             match input {

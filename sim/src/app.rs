@@ -79,6 +79,7 @@ impl Simulation {
     pub fn new() -> Self {
         Self {
             scenario: Scenario {
+                schedule: std::collections::BTreeMap::new(),
                 seed: None,
                 cluster: Cluster::default(),
                 topics: Vec::new(),

@@ -17,10 +17,14 @@ mod faults;
 mod final_read;
 mod groups;
 mod harness;
+mod last_writes;
 mod liveness;
 mod orphaned_dirs;
+mod replica_files;
+mod schedule;
 mod tiering;
 mod transactions;
+mod upgrade;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -106,6 +110,9 @@ pub struct TraceEntry {
     /// Every field of the event, and the name of its cause.
     pub more: String,
 }
+
+/// The producer numbers of the final checks.
+const PROBE_PRODUCERS: std::ops::Range<u32> = 800_000..1_000_000;
 
 /// The stack size of the thread that polls all futures of a run.
 const STACK_BYTES: usize = 64 << 20;
@@ -226,7 +233,12 @@ fn check_run(
     let count = |select: fn(&WorkloadEvent) -> bool| {
         recording.work().filter(|work| select(work)).count() as u64
     };
-    let acknowledged = count(|work| matches!(work, WorkloadEvent::Acknowledged { .. }));
+    // The final checks' own records count only where a group consumes them.
+    let is_counted = |work: &&WorkloadEvent| {
+        matches!(work, WorkloadEvent::Acknowledged { record, .. }
+            if scenario.workload.members > 0 || !PROBE_PRODUCERS.contains(&record.producer))
+    };
+    let acknowledged = recording.work().filter(is_counted).count() as u64;
     if acknowledged < scenario.expect.acknowledged_min {
         let minimum = scenario.expect.acknowledged_min;
         let detail =

@@ -212,6 +212,10 @@ impl Server {
                 "ottla.remote.storage.url".to_owned(),
                 "s3://simulated".to_owned(),
             );
+            if cluster.upgraded {
+                // The records of that directory are years old.
+                overrides.insert("log.retention.ms".to_owned(), "-1".to_owned());
+            }
             overrides.extend(cluster.config.clone());
             let format_options = BootstrapSettings {
                 voters: match entry.member.is_controller && cluster.dynamic_quorum {

@@ -336,6 +336,10 @@ impl fmt::Display for WorkloadEvent {
                 f,
                 "consumer {consumer} sees {partition} with log start offset {log_start} and high watermark {high_watermark}"
             ),
+            Self::UncleanElection { partition, offset } => write!(
+                f,
+                "an unclean election may lose {partition} from offset {offset} on"
+            ),
             Self::LogCut => write!(f, "recovery truncated a log"),
             Self::DamageTold { partition, how } => match partition {
                 Some(partition) => write!(f, "damage in {partition} reported: {how}"),

@@ -1,6 +1,11 @@
 //! The abstract state of a [`GroupShard`]; see [`crate::probe`].
 
-use super::{GroupShard, GroupState, Input, Request, groups::Group, shard::Phase};
+use ottla_wire::Str;
+
+use super::{
+    GroupShard, GroupState, Input, Request, groups::Group, server_assigned::probe as membership,
+    shard::Phase,
+};
 use crate::probe::{Machine, State, input_kinds};
 
 input_kinds!(Input {
@@ -29,6 +34,32 @@ pub(crate) static MACHINE: Machine = Machine {
 };
 
 impl GroupShard {
+    /// The state of the consumer, share or streams group that `input` is for, in a simulator build.
+    pub(super) fn sample_membership(&self, input: &Input) -> Option<(Str, (State, &'static str))> {
+        match input {
+            Input::Request {
+                request: Request::Modern(request),
+                ..
+            } if crate::probe::ENABLED => {
+                let id = request.group_id();
+                Some((
+                    id.clone(),
+                    membership::sample(self.groups().get(id).and_then(Group::modern), request),
+                ))
+            }
+            _ => None,
+        }
+    }
+
+    pub(super) fn report_membership(&self, sample: Option<(Str, (State, &'static str))>) {
+        if let Some((id, sample)) = sample {
+            membership::MACHINE.report(
+                sample,
+                membership::state(self.groups().get(&id).and_then(Group::modern)),
+            );
+        }
+    }
+
     /// Reports the first classic group with members, or else the first modern one that rebalances.
     pub(super) fn abstract_state(&self) -> State {
         let phase = match self.phase() {

@@ -33,6 +33,7 @@ mod invariants;
 #[doc(hidden)]
 pub mod offline;
 mod parity;
+pub(crate) mod probe;
 #[doc(hidden)]
 pub mod queue;
 #[doc(hidden)]
@@ -191,9 +192,11 @@ impl Journal {
 
     /// Keeps the file unchanged for a partition that an earlier process may have journaled.
     pub fn hold(&mut self, partition: PartitionId) {
+        let sample = self.sample(partition);
         self.remove(partition);
         self.partitions.insert(partition, State::Unrestored);
         self.unrestored += 1;
+        self.report(sample, "Hold");
     }
 
     /// Forgets a partition that needs no entry any more.
@@ -215,6 +218,7 @@ impl Journal {
         (segment, position): (i64, u64),
         pieces: Option<&[Bytes]>,
     ) -> Wakeups {
+        let sample = self.sample(partition);
         let is_small = |pieces: &&[Bytes]| {
             pieces.iter().map(Bytes::len).sum::<usize>() <= JOURNAL_APPEND_BYTES_MAX
         };
@@ -243,6 +247,7 @@ impl Journal {
             }
             _ => {}
         }
+        self.report(sample, "Write");
         wakeups.writer = self.ring.has_due_frame();
         wakeups
     }
@@ -338,6 +343,7 @@ impl Journal {
 
     /// Reports that a sync of a segment file starts. It covers the writes reported so far.
     pub fn begin_segment_sync(&mut self, partition: PartitionId, segment: i64) {
+        let sample = self.sample(partition);
         match self.partitions.get_mut(&partition) {
             Some(state @ State::Direct { is_small: true }) => *state = State::Eligible { segment },
             Some(State::Direct { .. }) => self.remove(partition),
@@ -346,10 +352,12 @@ impl Journal {
             }
             _ => {}
         }
+        self.report(sample, "SyncBegun");
     }
 
     /// Reports the result of that sync.
     pub fn end_segment_sync(&mut self, partition: PartitionId, segment: i64, is_durable: bool) {
+        let sample = self.sample(partition);
         match self.partitions.get_mut(&partition) {
             Some(State::Active(active) | State::Releasing(active)) if active.segment == segment => {
                 match is_durable {
@@ -361,10 +369,12 @@ impl Journal {
             Some(State::Eligible { .. }) if !is_durable => self.remove(partition),
             _ => {}
         }
+        self.report(sample, "SyncEnded");
     }
 
     /// Takes a partition's next job. It has priority over the partition's queued syncs.
     pub fn next_job(&mut self, partition: PartitionId) -> Option<Job> {
+        let sample = self.sample(partition);
         let state = self.partitions.get_mut(&partition)?;
         match *state {
             // The first token begins a new file.
@@ -374,6 +384,7 @@ impl Journal {
             }
             State::Eligible { segment } => {
                 *state = State::Acquiring { segment };
+                self.report(sample, "Acquire");
                 Some(Job::Acquire)
             }
             State::Active(active) if active.pinned.is_some_and(|lap| lap < self.ring.lap) => {
@@ -386,6 +397,7 @@ impl Journal {
 
     /// Ends [`Job::Acquire`], with the token if its file is durable.
     pub fn on_acquired(&mut self, partition: PartitionId, token: Option<Token>) {
+        let sample = self.sample(partition);
         if let (Some(State::Acquiring { segment }), Some(token)) =
             (self.partitions.remove(&partition), token)
         {
@@ -401,6 +413,7 @@ impl Journal {
             };
             self.partitions.insert(partition, State::Active(active));
         }
+        self.report(sample, "Acquired");
     }
 
     /// Gives the name of its directory to a partition that has just acquired a token.
@@ -413,11 +426,13 @@ impl Journal {
 
     /// Stops journaling a partition's writes. After an error, call this again to resume.
     pub fn begin_release(&mut self, partition: PartitionId) -> Release {
+        let sample = self.sample(partition);
         match self.partitions.get(&partition).copied() {
             Some(State::Unrestored) => Release::Replay,
             Some(State::Lost) => Release::Done,
             Some(State::Active(active) | State::Releasing(active)) => {
                 self.partitions.insert(partition, State::Releasing(active));
+                self.report(sample, "Release");
                 Release::Token {
                     token: active.token,
                     segment: active.pinned.map(|_| active.segment),

@@ -12,6 +12,7 @@ mod invariants;
 pub mod leaderless;
 #[doc(hidden)]
 pub mod loss_alerts;
+pub(crate) mod probe;
 pub mod recovery_election;
 mod role;
 #[cfg(test)]
@@ -180,6 +181,12 @@ impl Replica {
     /// Handles one input and passes the outputs to `out` in order. `out` is a function and not a
     /// list, so that the outputs of an append are buffered only once.
     pub fn step(&mut self, now: Now, input: Input, out: &mut impl FnMut(Output)) {
+        probe::MACHINE.observe((self, probe::kind(&input)), probe::state, |it| {
+            it.handle(now, input, out)
+        });
+    }
+
+    fn handle(&mut self, now: Now, input: Input, out: &mut impl FnMut(Output)) {
         match input {
             Input::Partition(input) => self.on_partition_input(now, input, out),
             Input::Resign => self.resign(now, out),

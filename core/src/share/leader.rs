@@ -17,6 +17,7 @@
 //! An ended leader delivers and writes nothing, and confirms only what was durable before its end.
 //! A load attempt that is in progress at the end runs to its next `Check`.
 
+pub(crate) mod probe;
 #[cfg(test)]
 mod tests;
 
@@ -110,6 +111,12 @@ impl Leader {
 
     /// Handles one input, as the module's table shows.
     pub fn step(&mut self, now: Now, input: Input) -> Action {
+        probe::MACHINE.observe((self, probe::kind(&input)), probe::state, |it| {
+            it.handle(now, input)
+        })
+    }
+
+    fn handle(&mut self, now: Now, input: Input) -> Action {
         match (input, &mut self.phase) {
             (Input::Shutdown, _) => return self.end(ErrorCode::NotLeaderOrFollower),
             (

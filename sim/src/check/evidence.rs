@@ -3,7 +3,7 @@
 //! A checker finds no violation in a history that lacks the events that it reads. That is not a
 //! pass, so a summary lists the invariants that had something to check.
 
-use super::{History, INVARIANTS, NEVER_EXEMPT, damage};
+use super::{History, INVARIANTS};
 use crate::{
     comparisons::Comparisons,
     event::{DeliveryGuarantee as Guarantee, WorkloadEvent as E},
@@ -11,13 +11,12 @@ use crate::{
 
 /// How many events each of [`INVARIANTS`] judges in `history`.
 pub(crate) fn comparisons(history: &History<'_>, is_simulated: bool) -> Comparisons {
-    let undamaged = damage::without_exempt_events(history);
     let count = |name: &'static str| {
-        let events = match &undamaged {
-            Some(_) if name == "stuck_operation" => return None,
-            Some(undamaged) if !NEVER_EXEMPT.contains(&name) => &undamaged.work,
-            _ => &history.work,
-        };
+        let filtered = history.without_exempt_events(name);
+        if filtered.is_some() && name == "stuck_operation" {
+            return None;
+        }
+        let events = &filtered.as_ref().unwrap_or(history).work;
         let count = judged_events(name, events, is_simulated)?;
         (count > 0).then_some((name, count as u64))
     };

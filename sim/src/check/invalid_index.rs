@@ -2,7 +2,7 @@
 //! where the indexes point, and the broker trusts them after a clean shutdown.
 
 use super::{Finding, History};
-use crate::event::{BatchPosition, IndexedSegment, WorkloadEvent};
+use crate::event::{BatchPosition, IndexedSegment, PartitionFiles, WorkloadEvent};
 
 pub(super) const PROMISE: &str = "Each index entry points to a batch of its segment, and a sealed segment's time index ends with its largest timestamp.";
 
@@ -10,18 +10,28 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
     for (index, work) in history.work.iter().enumerate() {
         if let WorkloadEvent::FilesRead { partition, stored } = work {
-            let errors = stored.segments.iter().flat_map(|segment| {
-                let name = format!("of the segment of {partition} at {}", segment.base);
-                let of_offsets = offset_index_error(segment);
-                let of_offsets = of_offsets.map(|error| format!("the offset index {name} {error}"));
-                let of_times = time_index_error(segment);
-                let of_times = of_times.map(|error| format!("the time index {name} {error}"));
-                of_offsets.into_iter().chain(of_times)
-            });
+            let dir = partition.to_string();
+            let errors = index_errors(&dir, stored);
             found.extend(errors.map(|detail| Finding::new(detail).seen(index)));
         }
     }
     found
+}
+
+/// Describes the first error in each index of the partition in `dir`.
+pub(crate) fn index_errors(dir: &str, stored: &PartitionFiles) -> impl Iterator<Item = String> {
+    stored.segments.iter().flat_map(move |segment| {
+        let errors = [
+            ("offset", offset_index_error(segment)),
+            ("time", time_index_error(segment)),
+        ];
+        errors.into_iter().filter_map(move |(kind, error)| {
+            Some(format!(
+                "the {kind} index of the segment of {dir} at {} {}",
+                segment.base, error?
+            ))
+        })
+    })
 }
 
 /// Describes the first error in a segment's offset index.

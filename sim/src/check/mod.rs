@@ -38,6 +38,7 @@ mod stale_commit;
 mod stale_end_offset;
 mod stale_fetch_session;
 mod stuck_operation;
+mod unclean;
 mod unconsumed_record;
 mod under_replicated_partition;
 mod undetected_truncation;
@@ -53,7 +54,7 @@ use std::{
 
 use self::damage::NEVER_EXEMPT;
 pub use self::finding::Finding;
-pub(crate) use self::{evidence::comparisons, order::earliest_first};
+pub(crate) use self::{evidence::comparisons, invalid_index::index_errors, order::earliest_first};
 use crate::event::{Contents, DeliveryGuarantee, TopicPartition, WorkloadEvent};
 
 /// A violated invariant, with its evidence.
@@ -127,6 +128,8 @@ pub struct History<'a> {
     deletions: BTreeMap<&'a TopicPartition, i64>,
     final_reads: BTreeMap<&'a TopicPartition, BTreeMap<i64, usize>>,
     ends: BTreeMap<&'a TopicPartition, usize>,
+    elections: Vec<unclean::Election<'a>>,
+    is_damaged: bool,
 }
 
 type Checker = fn(&History<'_>) -> Vec<Finding>;
@@ -258,6 +261,10 @@ impl<'a> History<'a> {
         // A log that was not read to its end proves nothing about missing records.
         logs.retain(|partition, _| ends.contains_key(partition));
         Self {
+            elections: unclean::Election::all(&work),
+            is_damaged: work
+                .iter()
+                .any(|it| matches!(it, WorkloadEvent::Damaged { .. })),
             work,
             logs,
             starts,
@@ -268,6 +275,14 @@ impl<'a> History<'a> {
             final_reads,
             ends,
         }
+    }
+
+    /// The part that `invariant` judges. `None` if that is the whole history.
+    fn without_exempt_events(&self, invariant: &str) -> Option<Self> {
+        let undamaged = (self.is_damaged && !NEVER_EXEMPT.contains(&invariant))
+            .then(|| damage::without_exempt_events(self))
+            .flatten();
+        unclean::without_exempt_events(undamaged.as_ref().unwrap_or(self), invariant).or(undamaged)
     }
 
     /// A producer's delivery guarantee. Defaults to the strongest.
@@ -327,17 +342,14 @@ pub fn canonical_name(name: &str) -> &str {
 #[must_use]
 pub fn check(history: &History<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
-    let filtered = damage::without_exempt_events(history);
     for invariant in &INVARIANTS {
-        let findings = match &filtered {
+        let findings = match history.without_exempt_events(invariant.name) {
             // Drop the indices: they refer to the filtered history, not to the full one.
-            Some(filtered) if !NEVER_EXEMPT.contains(&invariant.name) => {
-                (invariant.check)(filtered)
-                    .into_iter()
-                    .map(|finding| Finding::new(finding.detail))
-                    .collect()
-            }
-            _ => (invariant.check)(history),
+            Some(filtered) => (invariant.check)(&filtered)
+                .into_iter()
+                .map(|finding| Finding::new(finding.detail))
+                .collect(),
+            None => (invariant.check)(history),
         };
         let more = findings.len().saturating_sub(DETAILS_MAX);
         let reported = findings.into_iter().take(DETAILS_MAX);

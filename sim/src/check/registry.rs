@@ -3,7 +3,7 @@
 use super::INVARIANTS;
 use crate::{
     ground_truth,
-    workload::{keyed, model_reader, tenant, transactional},
+    workload::{inspector, keyed, model_reader, tenant, transactional},
 };
 
 /// The name and the guarantee of each invariant.
@@ -15,6 +15,7 @@ pub(crate) fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
         .chain(ground_truth::GROUP_INVARIANTS)
         .chain(tenant::INVARIANTS)
         .chain([
+            inspector::INVARIANT,
             keyed::INVARIANT,
             model_reader::INVARIANT,
             transactional::INVARIANT,

@@ -4,7 +4,15 @@
 //! enter the corpus in the order of their runs, and run N chooses only among the runs up to
 //! N - [`LAG`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    error::Error,
+    fs,
+    io::ErrorKind,
+    path::Path,
+};
+
+use serde::{Deserialize, Serialize};
 
 use crate::{
     probes::Transition,
@@ -22,17 +30,21 @@ const MUTATED_ONE_IN: u64 = 3;
 const PARENTS_MAX: usize = 16;
 
 /// A scenario without `chaos`, and the seed with which it reached a new transition.
+#[derive(Deserialize, Serialize)]
 struct Entry {
+    #[serde(skip)]
     nth: u64,
     scenario: Scenario,
     seed: u64,
-    /// The states and inputs of the new transitions.
-    events: Vec<ProtocolEvent>,
+    /// The new transitions and coverage marks.
+    reached: BTreeSet<String>,
 }
 
 #[derive(Default)]
 pub(super) struct Corpus {
     entries: Vec<Entry>,
+    /// How many of them are from earlier campaigns.
+    loaded: usize,
     reached: BTreeSet<String>,
     /// The number of runs whose results have entered.
     merged: u64,
@@ -41,6 +53,33 @@ pub(super) struct Corpus {
 }
 
 impl Corpus {
+    /// Continues an earlier campaign's corpus. It is empty if the file does not exist.
+    pub(super) fn load(file: &Path) -> Result<Self, Box<dyn Error>> {
+        let entries: Vec<Entry> = match fs::read(file) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            bytes => serde_json::from_slice(&bytes?)?,
+        };
+        for entry in &entries {
+            Scenario::from_toml(&entry.scenario.to_toml())?;
+        }
+        Ok(Self {
+            reached: entries.iter().flat_map(|it| it.reached.clone()).collect(),
+            loaded: entries.len(),
+            entries,
+            ..Self::default()
+        })
+    }
+
+    /// Replaces the file in one step, so that an interruption leaves a whole corpus.
+    pub(super) fn save(&self, file: &Path) -> Result<(), String> {
+        let partial = file.with_added_extension("partial");
+        let write = || {
+            fs::write(&partial, serde_json::to_vec(&self.entries)?)?;
+            fs::rename(&partial, file)
+        };
+        write().map_err(|error| format!("{}: {error}", file.display()))
+    }
+
     /// Whether [`Corpus::mutation`] has all the results that it needs for this run.
     pub(super) fn is_ready_for(&self, nth: u64) -> bool {
         !is_mutated(nth) || self.merged + LAG > nth
@@ -50,12 +89,18 @@ impl Corpus {
     /// kept, so that the histories agree up to the mutation.
     pub(super) fn mutation(&self, nth: u64, random: &mut SimRandom) -> Option<(Scenario, u64)> {
         let known = self.entries.partition_point(|entry| entry.nth + LAG <= nth);
-        let parents = &self.entries[known.saturating_sub(PARENTS_MAX)..known];
+        let first = if self.loaded > 0 && random.chance(1, 2) {
+            0
+        } else {
+            known.saturating_sub(PARENTS_MAX)
+        };
+        let parents = &self.entries[first..known];
         if !is_mutated(nth) || parents.is_empty() {
             return None;
         }
         let parent = &parents[random.index(parents.len())];
-        let mut scenario = parent.scenario.mutated(&parent.events, random);
+        let events = Vec::from_iter(parent.reached.iter().flat_map(|it| events_of(it)));
+        let mut scenario = parent.scenario.mutated(&events, random);
         if random.chance(1, 2) {
             scenario = scenario.mutated(&[], random);
         }
@@ -78,7 +123,7 @@ impl Corpus {
                     nth: self.merged,
                     scenario: scenario.with_generated_faults(seed),
                     seed,
-                    events: new.iter().flat_map(|it| events_of(it)).collect(),
+                    reached: new,
                 });
             }
             self.merged += 1;
@@ -122,6 +167,36 @@ mod tests {
             );
         }
         corpus
+    }
+
+    #[test]
+    fn saved_corpus_is_mutated_and_not_found_again() {
+        let file = std::env::temp_dir().join(format!("ottla-corpus-{}", std::process::id()));
+        assert!(Corpus::load(&file).unwrap().entries.is_empty());
+        corpus(0..3).save(&file).unwrap();
+        let mut loaded = Corpus::load(&file).unwrap();
+        loaded.add(
+            0,
+            Scenario::generate(9),
+            9,
+            ["broker idle Tick".to_owned()].into(),
+        );
+        assert_eq!(
+            Vec::from_iter(loaded.entries.iter().map(|it| it.seed)),
+            [0, 2]
+        );
+        assert_eq!(
+            loaded.entries[1].scenario,
+            Scenario::generate(2).with_generated_faults(2)
+        );
+        assert!(
+            loaded
+                .mutation(LAG, &mut SimRandom::new(1, "test"))
+                .is_some()
+        );
+        fs::write(&file, "another file").unwrap();
+        assert!(Corpus::load(&file).is_err());
+        fs::remove_file(file).unwrap();
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! `fuzz`: runs many seeds on all cores, each in a new process.
 
 use std::{
+    collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
     sync::{Condvar, Mutex, MutexGuard, PoisonError},
@@ -69,6 +70,10 @@ pub(super) struct Arguments {
     /// new transition.
     #[arg(long)]
     no_mutations: bool,
+    /// Keeps the runs that reached something new in this file, and mutates those of earlier
+    /// campaigns too.
+    #[arg(long, value_name = "FILE", conflicts_with = "no_mutations")]
+    corpus: Option<PathBuf>,
     #[command(flatten)]
     outputs: Outputs,
     #[command(flatten)]
@@ -125,7 +130,12 @@ pub(super) fn fuzz(arguments: &Arguments) -> CommandResult {
         corpus_changed: Condvar::new(),
         state: Mutex::new(State {
             next: 0,
-            corpus: Corpus::default(),
+            corpus: arguments
+                .corpus
+                .as_deref()
+                .map(open_corpus)
+                .transpose()?
+                .unwrap_or_default(),
             totals,
             write_due: Instant::now(),
             cases: Vec::new(),
@@ -140,6 +150,25 @@ pub(super) fn fuzz(arguments: &Arguments) -> CommandResult {
         }
     });
     fuzz.finish()
+}
+
+fn open_corpus(file: &Path) -> Result<Corpus, UsageError> {
+    let corpus = Corpus::load(file)
+        .map_err(|error| UsageError(format!("{} is not a corpus: {error}", file.display())))?;
+    corpus.save(file).map_err(UsageError)?;
+    Ok(corpus)
+}
+
+/// The transitions and coverage marks of a run that passed.
+fn reached(report: &Report) -> BTreeSet<String> {
+    let marks = report.marks.iter().filter(|it| *it.1 > 0).map(|it| it.0);
+    report
+        .transitions
+        .iter()
+        .chain(marks)
+        .filter(|_| report.violations.is_empty())
+        .cloned()
+        .collect()
 }
 
 /// The number of seeds in this shard, if `--seeds` is given.
@@ -252,16 +281,9 @@ impl Fuzz<'_> {
             });
         }
         if !self.arguments.no_mutations {
-            let transitions = report
-                .violations
-                .is_empty()
-                .then(|| report.transitions.clone());
-            state.corpus.add(
-                nth,
-                spec.scenario,
-                spec.seed,
-                transitions.unwrap_or_default(),
-            );
+            state
+                .corpus
+                .add(nth, spec.scenario, spec.seed, reached(report));
             self.corpus_changed.notify_all();
         }
         let State {
@@ -269,6 +291,7 @@ impl Fuzz<'_> {
             totals,
             cases,
             write_due,
+            corpus,
             ..
         } = &mut *state;
         totals.seconds = self.started.elapsed().as_secs_f64();
@@ -278,6 +301,11 @@ impl Fuzz<'_> {
             totals.cpu_seconds = cpu_time::of_children().as_secs_f64();
             // The last write reports a lasting error.
             let _ = self.arguments.outputs.write(totals, cases, &[]);
+            let _ = self
+                .arguments
+                .corpus
+                .as_deref()
+                .map(|file| corpus.save(file));
             *write_due = now + now.elapsed() * WRITE_TIME_DIVISOR;
         }
     }
@@ -320,6 +348,12 @@ impl Fuzz<'_> {
             .outputs
             .write(totals, &state.cases, &problems);
         state.write_errors.extend(written.err());
+        state.write_errors.extend(
+            self.arguments
+                .corpus
+                .as_deref()
+                .and_then(|file| state.corpus.save(file).err()),
+        );
         for error in &state.write_errors {
             eprintln!("{error}");
         }

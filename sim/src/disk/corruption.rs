@@ -3,7 +3,10 @@
 //! A broker that holds the only replica cannot survive these faults. It must still never serve
 //! corrupt data as valid.
 
+use ottla_wire::records::HEADER_LEN;
+
 use super::state::{Change, DirectoryImages, DiskState, FileImages, Inode, ROOT, put, usize_of};
+use crate::event::batches;
 
 const SECTOR: usize = 512;
 
@@ -131,5 +134,40 @@ impl DiskState {
         self.locks.clear();
         self.used = 0;
         self.may_have_failed = true;
+    }
+}
+
+impl super::DiskDevice {
+    /// Flips a bit in the records of a batch of `dir` below the offset `end`, and returns the batch's
+    /// base offset.
+    pub(crate) fn rot_record(&self, dir: &str, end: i64) -> Option<i64> {
+        let (mut state, mut found) = (self.lock(), Vec::new());
+        for (_, inode) in state
+            .durable_files(&format!("/{dir}/"))
+            .into_iter()
+            .filter(|it| it.0.ends_with(".log"))
+        {
+            let (file, mut position) = (state.file(inode)?, 0);
+            for (header, batch) in batches(&file.cached[..file.stable_len()]) {
+                if header.last_offset() < end && batch.len() > HEADER_LEN {
+                    found.push((
+                        inode,
+                        position + HEADER_LEN..position + batch.len(),
+                        header.base_offset,
+                    ));
+                }
+                position += batch.len();
+            }
+        }
+        let (inode, records, offset) = found.get(state.random.index(found.len().max(1)))?;
+        let (at, mask) = (
+            records.start + state.random.index(records.len()),
+            1 << state.random.index(8),
+        );
+        let file = state.file(*inode)?;
+        file.durable[at] ^= mask;
+        file.cached[at] ^= mask;
+        state.may_have_failed = true;
+        Some(*offset)
     }
 }

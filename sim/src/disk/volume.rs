@@ -74,6 +74,18 @@ impl DiskDevice {
         Ok(())
     }
 
+    /// Durably creates a file and its directories.
+    pub(crate) fn create(&self, path: &Path, bytes: Bytes) -> std::io::Result<()> {
+        let mut state = self.lock();
+        state.create_dir_all(path.parent().unwrap_or(path))?;
+        let inode = state.open(path, OpenMode::CreateNew)?;
+        state.close(inode);
+        let barrier = state.barrier();
+        state.sync_all_dirs(barrier);
+        drop(state);
+        self.overwrite(path, bytes)
+    }
+
     /// Durably removes a file or a directory.
     pub(crate) fn remove(&self, path: &Path, is_dir: bool) -> std::io::Result<()> {
         let mut state = self.lock();

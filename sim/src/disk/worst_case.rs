@@ -1,7 +1,10 @@
 //! What a power loss at this instant is certain to leave, for the ground truth. None of these
 //! queries changes the disk or draws a random number.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+};
 
 use ottla_core::{
     journal::{JOURNAL_FILE, Token},
@@ -142,7 +145,13 @@ impl DiskState {
             .images(ROOT)
             .into_iter()
             .flat_map(move |root| image(root).values());
-        let entries = roots.filter_map(|root| self.images(*root)).flat_map(image);
+        let entries = roots
+            .filter_map(|root| self.images(*root))
+            .flat_map(move |root| {
+                let from =
+                    image(root).range::<str, _>((Bound::Included(partition), Bound::Unbounded));
+                from.take_while(move |(name, _)| name.starts_with(partition))
+            });
         let is_copy = move |name: &str| {
             let suffix = name.strip_prefix(partition);
             suffix.is_some_and(|it| it.is_empty() || it.starts_with('.') && it.ends_with("-future"))
@@ -157,7 +166,7 @@ impl DiskState {
         let mut found = None;
         for (name, inode) in images.cached.iter().rev() {
             // Recovery completes a swap.
-            let name = name.trim_end_matches(".swap");
+            let name = name.strip_suffix(".swap").unwrap_or(name);
             let is_durable_as = |name: &str| images.durable.get(name) == Some(inode);
             if let Some(base) = base_offset(name)
                 && (is_durable_as(name) || is_durable_as(&format!("{name}.swap")))
@@ -209,8 +218,10 @@ impl DiskState {
         };
         let images = self.images(dir)?;
         // A token file that a failed creation has left has no entries.
-        let names = images.cached.keys().filter(|it| safe(images, it).is_some());
-        let mut tokens = names.filter_map(|name| Token::of_file(name));
+        let mut tokens = images
+            .cached
+            .keys()
+            .filter_map(|name| Token::of_file(name).filter(|_| safe(images, name).is_some()));
         let token = tokens.find(|token| self.journaled.has(*token))?;
         let roots = self.images(ROOT)?.cached.values();
         let mut roots = roots.filter_map(|root| self.images(*root));

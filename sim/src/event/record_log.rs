@@ -115,6 +115,11 @@ impl RecordLog {
         }
     }
 
+    /// The offset of the first record whose transaction has no marker.
+    pub(crate) fn first_pending(&self) -> Option<i64> {
+        self.pending.values().flatten().min().copied()
+    }
+
     /// The log folded by key: the last visible record of each key that is not deleted.
     pub(crate) fn fold(&self) -> impl Iterator<Item = (i64, &StoredRecord)> {
         let last = self

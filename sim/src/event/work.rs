@@ -520,6 +520,13 @@ pub enum WorkloadEvent {
         /// The committed offset, or -1.
         offset: i64,
     },
+    /// A replica outside the ISR became leader, as the topic or the operator allowed.
+    UncleanElection {
+        /// The partition concerned.
+        partition: TopicPartition,
+        /// The new leader has all committed records below this offset.
+        offset: i64,
+    },
 }
 
 impl WorkloadEvent {
@@ -569,6 +576,7 @@ impl WorkloadEvent {
             | Self::Again { partition, .. }
             | Self::AgainEnd { partition, .. }
             | Self::Unwanted { partition, .. }
+            | Self::UncleanElection { partition, .. }
             | Self::NewsKnown { partition, .. } => Some(partition),
             Self::DamageTold { partition, .. } => partition.as_ref(),
             Self::ProducerBegan { .. }

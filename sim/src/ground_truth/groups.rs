@@ -7,12 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     comparisons,
+    event::NodeId,
+    probes,
     settings::{DELIVERY_LIMIT, QUEUE},
 };
 
 const SHARED_ASSIGNMENT: &str = "shared_assignment";
 const UNASSIGNED_TASK: &str = "unassigned_task";
-const WRONG_DELIVERY: &str = "wrong_delivery";
+pub(crate) const WRONG_DELIVERY: &str = "wrong_delivery";
 const UNDELIVERED_RECORD: &str = "undelivered_record";
 
 pub(crate) const INVARIANTS: [(&str, &str); 4] = [
@@ -43,6 +45,24 @@ pub(crate) type Holder = (String, u32);
 /// A partition of [`QUEUE`] and an offset.
 pub(crate) type RecordId = (i32, i64);
 
+/// A record's lock, which a member has got within one leader epoch and on unchanged connections.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Lock {
+    /// When the member got it, and its earliest expiry, in nanoseconds.
+    pub(crate) received: u64,
+    pub(crate) until: u64,
+    pub(crate) leader_epoch: i32,
+    /// The member's node and its number of disconnects, if a fault can close its connections.
+    pub(crate) connections: Option<(NodeId, u64)>,
+}
+
+impl Lock {
+    pub(crate) fn is_connected(&self) -> bool {
+        self.connections
+            .is_none_or(|(node, count)| probes::disturbances(|it| it.disconnects(node)) == count)
+    }
+}
+
 #[derive(Debug)]
 struct Overlap {
     task: String,
@@ -55,8 +75,9 @@ struct Overlap {
 #[derive(Debug, Default)]
 struct Delivery {
     count: i16,
-    /// The member that has the record, and the earliest expiry of its lock, in nanoseconds.
-    lock: Option<(Holder, u64)>,
+    lock: Option<(Holder, Lock)>,
+    /// The leader epoch and the count of the last delivery with a [`Lock`].
+    last_locked: Option<(i32, i16)>,
     is_done: bool,
     /// The sequence at which an accept or reject was confirmed.
     final_since: Option<u64>,
@@ -68,6 +89,8 @@ pub(crate) struct GroupLedger {
     sequence: u64,
     holders: BTreeMap<String, BTreeSet<Holder>>,
     overlaps: Vec<Overlap>,
+    /// The holders that the coordinator has accepted since [`GroupLedger::drain`].
+    confirmed: BTreeSet<Holder>,
     produced: BTreeSet<RecordId>,
     deliveries: BTreeMap<RecordId, Delivery>,
     /// Set when the faults have ended. Clients then stop producing and restarting.
@@ -79,6 +102,12 @@ impl GroupLedger {
     pub(crate) fn next_sequence(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence
+    }
+
+    /// From now on the groups must complete their work.
+    pub(crate) fn drain(&mut self) {
+        self.is_draining = true;
+        self.confirmed.clear();
     }
 
     pub(crate) fn on_assigned(&mut self, holder: &Holder, task: &str) {
@@ -124,6 +153,7 @@ impl GroupLedger {
     /// The coordinator has accepted the holder as a member, in a request that was sent at `sent`.
     pub(crate) fn on_confirmed(&mut self, holder: &Holder, sent: u64) -> Option<Finding> {
         comparisons::count(SHARED_ASSIGNMENT);
+        self.confirmed.insert(holder.clone());
         let earlier = self.overlaps.iter_mut().filter(|it| it.since < sent);
         let mut proven = earlier.filter_map(|it| {
             (it.unconfirmed.remove(holder) && it.unconfirmed.is_empty()).then_some(&it.detail)
@@ -137,14 +167,14 @@ impl GroupLedger {
         self.produced.insert(record);
     }
 
-    /// A poll that began at `sent` has returned a record. `lock` has the time now and the earliest
-    /// expiry of the lock, unless faults can move or release it.
+    /// A poll that began at `sent` has returned a record. It has no `lock` if that may
+    /// already be gone.
     pub(crate) fn on_delivered(
         &mut self,
         holder: &Holder,
         (record, count): (RecordId, i16),
         sent: u64,
-        lock: Option<(u64, u64)>,
+        lock: Option<Lock>,
     ) -> Option<Finding> {
         let delivery = self.deliveries.entry(record).or_default();
         comparisons::count(WRONG_DELIVERY);
@@ -154,16 +184,25 @@ impl GroupLedger {
                 "after its acknowledgement was confirmed".to_owned()
             }
             _ if !(1..=DELIVERY_LIMIT).contains(&count) => "outside the delivery limit".to_owned(),
-            (Some((now, _)), Some((other, until))) if now < *until => {
+            (Some(new), Some((other, old)))
+                if new.received < old.until
+                    && new.leader_epoch == old.leader_epoch
+                    && old.is_connected() =>
+            {
                 format!("while {} had its lock", other.0)
             }
-            (Some(_), _) if count <= previous => format!("after delivery {previous}"),
+            (Some(new), _)
+                if delivery
+                    .last_locked
+                    .is_some_and(|(epoch, last)| epoch == new.leader_epoch && count <= last) =>
+            {
+                format!("after delivery {previous}")
+            }
             _ => String::new(),
         };
-        (delivery.count, delivery.lock) = (
-            count.max(previous),
-            lock.map(|(_, until)| (holder.clone(), until)),
-        );
+        (delivery.count, delivery.lock) =
+            (count.max(previous), lock.map(|it| (holder.clone(), it)));
+        delivery.last_locked = lock.map(|it| (it.leader_epoch, count));
         // The last deliveries may be lost with their responses.
         delivery.is_done |= count > DELIVERY_LIMIT / 2;
         (!problem.is_empty()).then(|| {
@@ -201,6 +240,13 @@ impl GroupLedger {
             return Some((
                 UNASSIGNED_TASK,
                 format!("{task} has {} owners", holders(task)),
+            ));
+        }
+        let mut owners = tasks.iter().flat_map(|task| &self.holders[task]);
+        if let Some((node, _)) = owners.find(|it| !self.confirmed.contains(it)) {
+            return Some((
+                UNASSIGNED_TASK,
+                format!("the coordinator accepts no commit or heartbeat of {node}"),
             ));
         }
         comparisons::add(UNDELIVERED_RECORD, self.produced.len());

@@ -11,9 +11,10 @@ use std::{
 };
 
 use ottla::{broker::Broker, quorum::METADATA_PARTITION_DIR};
+use ottla_core::metadata::PartitionImage;
 use ottla_wire::{Uuid, records::HEADER_LEN};
 
-use super::{Cluster, MetadataHolders, Partitions, premature_claim};
+use super::{Cluster, Handle, MetadataHolders, Partitions, losses::topic_of, premature_claim};
 use crate::{
     comparisons,
     disk::{DiskDevice, SafeSegment},
@@ -39,6 +40,10 @@ struct Committed {
 #[derive(Default)]
 pub(super) struct Commits {
     partitions: BTreeMap<(Uuid, i32), Committed>,
+    /// The earlier high watermarks.
+    history: BTreeMap<(Uuid, i32), Vec<Committed>>,
+    /// The leader epoch of the last unclean election.
+    unclean_epochs: BTreeMap<(Uuid, i32), i32>,
     metadata: Committed,
     /// The last voter sets of the leaders that committed metadata, oldest first.
     voter_sets: Vec<Vec<i32>>,
@@ -113,9 +118,10 @@ impl Commits {
         cluster: &mut Cluster,
         partitions: &Partitions,
         broker: &Broker<SimIo>,
+        replicas: &[Handle],
     ) {
         let log_name = broker.metadata.raft.log().name();
-        for handle in broker.storage.iter() {
+        for handle in replicas {
             let is_metadata = handle.name() == log_name;
             let key = (handle.topic_id(), handle.name().partition);
             let committed = match is_metadata {
@@ -139,9 +145,14 @@ impl Commits {
                 continue;
             }
             let epoch = handle.epoch_of(end - 1);
+            if epoch < self.unclean_epochs.get(&key).copied() {
+                // The replica may still have the records that the election gave up.
+                continue;
+            }
             *committed = Committed { end, epoch };
             if !is_metadata {
-                self.check(cluster, partitions, key);
+                self.history.entry(key).or_default().push(*committed);
+                self.check(cluster, partitions, key, None);
                 continue;
             }
             let voters = match broker.metadata.raft.quorum() {
@@ -158,29 +169,66 @@ impl Commits {
         }
     }
 
+    /// Returns to the last high watermark whose records an uncleanly elected leader has.
+    pub(super) fn rewind(
+        &mut self,
+        cluster: &Cluster,
+        (key, dir): ((Uuid, i32), &str),
+        partition: &PartitionImage,
+    ) -> i64 {
+        let history = self.history.entry(key).or_default();
+        let disk = cluster.server(partition.leader).map(|it| it.node.disk());
+        let is_lost = |it: &mut Committed| {
+            it.epoch.is_none()
+                || disk.and_then(|disk| cached_epoch(disk, dir, it.end - 1)) != it.epoch
+        };
+        while history.pop_if(is_lost).is_some() {}
+        let kept = history.last().copied().unwrap_or_default();
+        self.partitions.insert(key, kept);
+        self.unclean_epochs.insert(key, partition.leader_epoch);
+        kept.end
+    }
+
     /// Whether every power loss leaves the log of a replica with at least this end offset.
     pub(super) fn is_durable(&mut self, cluster: &Cluster, id: i32, dir: &str, end: i64) -> bool {
         self.holds(cluster, id, dir, Committed { end, epoch: None })
     }
 
-    pub(super) fn check_all(&mut self, cluster: &mut Cluster, partitions: &Partitions) {
-        for key in partitions.keys() {
-            self.check(cluster, partitions, *key);
-        }
-        self.check_metadata(cluster);
-    }
-
-    fn check(&mut self, cluster: &mut Cluster, partitions: &Partitions, key: (Uuid, i32)) {
+    /// Checks all ISR and ELR members of a partition, or `only` one.
+    pub(super) fn check(
+        &mut self,
+        cluster: &mut Cluster,
+        partitions: &Partitions,
+        key: (Uuid, i32),
+        only: Option<i32>,
+    ) {
         let (Some((dir, partition)), Some(&committed)) =
             (partitions.get(&key), self.partitions.get(&key))
         else {
             return;
         };
         let (isr, elr) = (&partition.isr, &partition.eligible_leader_replicas);
-        for &id in isr.iter().chain(elr).filter(|_| committed.end > 0) {
+        for &id in isr
+            .iter()
+            .chain(elr)
+            .filter(|id| committed.end > 0 && only.is_none_or(|it| it == **id))
+        {
+            let is_deferred = cluster.scenario.defers_syncs(topic_of(dir));
+            if cluster.losses.rotten.get(dir) == Some(&id)
+                || is_deferred
+                    && (cluster.losses.unsynced.contains(&id) || !cluster.losses.is_intact(dir))
+            {
+                continue;
+            }
             comparisons::count(NAME);
+            let is_cached = |it: &super::Server| {
+                cached_epoch(it.node.disk(), dir, committed.end - 1)
+                    .is_some_and(|it| committed.epoch.is_none_or(|epoch| epoch == it))
+            };
             let removed = self.removed_tails.get(&(key, id)).copied();
-            if self.holds(cluster, id, dir, committed) {
+            if self.holds(cluster, id, dir, committed)
+                || is_deferred && cluster.server(id).is_some_and(is_cached)
+            {
                 self.excused.remove(&(key, id));
                 if removed.is_some_and(|it| it.end <= committed.end) {
                     self.removed_tails.remove(&(key, id));
@@ -199,7 +247,7 @@ impl Commits {
         }
     }
 
-    fn check_metadata(&mut self, cluster: &mut Cluster) {
+    pub(super) fn check_metadata(&mut self, cluster: &mut Cluster) {
         let (committed, sets) = (self.metadata, self.voter_sets.clone());
         self.restored_voter = self
             .restored_voter
@@ -236,6 +284,21 @@ impl Commits {
         let disk = cluster.server(id).map(|server| server.node.disk());
         disk.is_some_and(|disk| disk_holds(&mut self.scans, (id, disk), dir, committed))
     }
+}
+
+/// The leader epoch of the record at `offset`, even if it is only in the page cache.
+fn cached_epoch(disk: &DiskDevice, dir: &str, offset: i64) -> Option<i32> {
+    let mut found = None;
+    disk.visit_segments(dir, offset, |segment| {
+        found = found.or_else(|| {
+            batches(segment)
+                .map(|it| it.0)
+                .find(|it| it.last_offset() >= offset)
+        });
+    });
+    found
+        .filter(|it| it.base_offset <= offset)
+        .map(|it| it.partition_leader_epoch)
 }
 
 fn disk_holds(

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use ottla_core::metadata::MetadataImage;
+use ottla_core::metadata::{MetadataImage, PartitionImage};
 use ottla_io::Clock;
 
 use super::GroundTruth;
@@ -25,7 +25,7 @@ impl GroundTruth {
     /// Whether the other nodes hold all committed records of this node's partitions, and of the
     /// metadata log.
     pub(crate) fn is_redundant(&mut self, node: NodeId, holders: MetadataHolders) -> bool {
-        let is_known = self.expects_durability && !self.may_miss_metadata;
+        let is_known = !self.cluster.losses.is_damaged && !self.may_miss_metadata;
         self.cluster
             .id_of(node)
             .filter(|_| is_known)
@@ -49,6 +49,36 @@ impl GroundTruth {
                 self.commits.restored_voter = Some(id);
             }
         }
+    }
+
+    /// The directory and the high watermark of each replica on `node` that has two intact copies in
+    /// the ISR, and that cannot commit alone.
+    pub(crate) fn redundant_replicas(&self, node: NodeId) -> Vec<(String, i64)> {
+        let is_own =
+            |it: &PartitionImage| self.cluster.id_of(node).is_some_and(|id| it.is_in_sync(id));
+        let redundant = self.partitions.iter().filter(|(_, (dir, it))| {
+            is_own(it)
+                && it.isr.len() > 2
+                && self
+                    .cluster
+                    .scenario
+                    .acknowledged_copies(super::losses::topic_of(dir))
+                    > 1
+                && !self.cluster.losses.rotten.contains_key(dir)
+        });
+        redundant
+            .filter_map(|(key, (dir, _))| Some((dir.clone(), self.logs.get(key)?.end)))
+            .filter(|it| it.1 > 0)
+            .collect()
+    }
+
+    /// A replica's records have rotted, or the operator has removed that replica.
+    pub(crate) fn set_rotten(&mut self, node: NodeId, dir: &str, is_rotten: bool) {
+        self.on_mishandled(node, MetadataHolders::None);
+        match self.cluster.id_of(node).filter(|_| is_rotten) {
+            Some(id) => self.cluster.losses.rotten.insert(dir.to_owned(), id),
+            None => self.cluster.losses.rotten.remove(dir),
+        };
     }
 
     /// Whether the partition in this directory has no leader because its last one was mishandled.

@@ -4,18 +4,22 @@
 //! turn it into a loss. These notice the cause: they compare what a node claims with what the disks
 //! and the other nodes hold at that instant. Each has its own file, named after its violation.
 
+mod committed_log;
 mod forgotten_eligible_replica;
 mod groups;
 mod incomplete_replica;
 mod invalid_metadata;
+mod losses;
 mod minority_leader;
 mod mistakes;
 mod premature_claim;
 mod replay_divergence;
+mod retention;
 mod tiering;
 mod transactions;
 mod wrong_assignment;
 mod wrong_compaction;
+mod wrong_replica_state;
 
 use std::{
     any::Any,
@@ -24,29 +28,42 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use ottla::broker::Broker;
-use ottla_core::metadata::{MetadataImage, PartitionImage};
+use ottla::{
+    broker::Broker,
+    storage::{PartitionHandle, TopicPartition},
+};
+use ottla_core::{
+    metadata::{MetadataImage, PartitionImage},
+    partition::Offsets,
+};
 use ottla_io::objects::MemoryStore;
 use ottla_wire::Uuid;
 
 pub(crate) use self::mistakes::MetadataHolders;
 pub(crate) use self::{
-    groups::{Finding, GroupLedger, Holder, INVARIANTS as GROUP_INVARIANTS, RecordId},
+    committed_log::CommittedLog,
+    groups::{
+        Finding, GroupLedger, Holder, INVARIANTS as GROUP_INVARIANTS, Lock, RecordId,
+        WRONG_DELIVERY,
+    },
     replay_divergence::{RecordingFile, check_recordings},
-    transactions::{HANGING, INVARIANTS as TRANSACTION_INVARIANTS, Intent},
+    transactions::{INVARIANTS as TRANSACTION_INVARIANTS, Intent},
     wrong_compaction::Model,
 };
 use crate::{
+    clock::SimClock,
     comparisons,
     event::{NodeId, Recorder},
     io::SimIo,
     probes::{self, Changes, Observer},
     scenario::Scenario,
-    world::Node,
+    settings::{INPUT, OUTPUT, QUEUE, TABLE},
+    world::{Node, World},
 };
 
 /// The name and the guarantee of each invariant.
-pub(crate) const INVARIANTS: [(&str, &str); 15] = [
+pub(crate) const INVARIANTS: [(&str, &str); 16] = [
+    (wrong_replica_state::NAME, wrong_replica_state::PROMISE),
     (incomplete_replica::NAME, incomplete_replica::PROMISE),
     (
         forgotten_eligible_replica::NAME,
@@ -75,6 +92,10 @@ const SEGMENT_GAP: &str = "segment_gap";
 /// Each partition by topic id and index, with the name of its directory.
 type Partitions = BTreeMap<(Uuid, i32), (String, PartitionImage)>;
 
+type Handle = PartitionHandle<SimIo>;
+/// A node id, and a key of [`Partitions`].
+type ReplicaKey = (i32, (Uuid, i32));
+
 /// A broker or controller. Its node id is its position in the cluster, from 1.
 struct Server {
     node: Node,
@@ -96,6 +117,10 @@ impl Server {
 
 /// The servers, and the violations reported so far.
 struct Cluster {
+    scenario: Scenario,
+    clock: SimClock,
+    clocks: retention::Clocks,
+    losses: losses::Losses,
     recorder: Recorder,
     servers: Vec<Server>,
     violated: BTreeSet<&'static str>,
@@ -129,8 +154,11 @@ impl Cluster {
 /// The state of these checks in one run.
 pub(crate) struct GroundTruth {
     cluster: Cluster,
-    /// False if the configuration or a fault allows committed records to be lost.
-    pub(crate) expects_durability: bool,
+    /// The offsets, the size and the earliest offset of each replica at its last check.
+    seen: BTreeMap<ReplicaKey, (Offsets, Option<u64>, Option<i64>)>,
+    /// When each replica's memory was last compared with `logs`.
+    compared: BTreeMap<ReplicaKey, (i32, i64)>,
+    logs: BTreeMap<(Uuid, i32), CommittedLog>,
     /// The highest metadata offset that any node has applied.
     applied: i64,
     /// The quorum leader of the highest epoch.
@@ -140,7 +168,11 @@ pub(crate) struct GroundTruth {
     may_miss_metadata: bool,
     /// The partitions as of that offset.
     partitions: Partitions,
+    /// Those whose ISR has not been checked since they changed.
+    changed_partitions: BTreeSet<(Uuid, i32)>,
     broker_epochs: BTreeMap<i32, i64>,
+    /// Whether the previous image had eligible leader replicas.
+    had_elr: bool,
     registered_clones: BTreeSet<IpAddr>,
     commits: incomplete_replica::Commits,
     votes: minority_leader::Votes,
@@ -174,7 +206,7 @@ impl Observer for GroundTruth {
 }
 
 impl GroundTruth {
-    pub(crate) fn new(recorder: Recorder, nodes: Vec<Node>, scenario: &Scenario) -> Self {
+    pub(crate) fn new(world: &World, nodes: Vec<Node>, scenario: &Scenario) -> Self {
         let server = |node| Server {
             node,
             broker: Weak::new(),
@@ -183,12 +215,18 @@ impl GroundTruth {
         };
         Self {
             cluster: Cluster {
-                recorder,
+                recorder: world.recorder().clone(),
+                scenario: scenario.clone(),
+                clock: world.clock().clone(),
+                clocks: retention::Clocks::default(),
+                losses: losses::Losses::default(),
                 servers: nodes.into_iter().map(server).collect(),
                 violated: BTreeSet::new(),
             },
-            expects_durability: scenario.expects_durability(),
-            models: wrong_compaction::Models::new(scenario.has_clock_faults()),
+            seen: BTreeMap::new(),
+            compared: BTreeMap::new(),
+            logs: BTreeMap::new(),
+            models: wrong_compaction::Models::default(),
             tiers: tiering::Tiers::new(scenario),
             ledger: transactions::Ledger::default(),
             groups: GroupLedger::default(),
@@ -196,7 +234,9 @@ impl GroundTruth {
             controller: (-1, -1),
             may_miss_metadata: false,
             partitions: BTreeMap::new(),
+            changed_partitions: BTreeSet::new(),
             broker_epochs: BTreeMap::new(),
+            had_elr: false,
             registered_clones: BTreeSet::new(),
             commits: incomplete_replica::Commits::default(),
             votes: minority_leader::Votes::default(),
@@ -217,8 +257,26 @@ impl GroundTruth {
             server.broker = Arc::downgrade(broker);
         }
         // Recovery may have advanced a high watermark.
-        if let Some(id) = self.cluster.id_of(node).filter(|_| self.expects_durability) {
-            self.check_logs(id, broker);
+        if let Some(id) = self
+            .cluster
+            .id_of(node)
+            .filter(|_| !self.cluster.losses.is_damaged)
+        {
+            self.compared.retain(|key, _| key.0 != id);
+            self.seen.retain(|key, _| key.0 != id);
+            let stepped = broker
+                .storage
+                .iter()
+                .iter()
+                .map(|it| it.name().clone())
+                .collect();
+            self.check(
+                node,
+                Changes {
+                    stepped,
+                    ..Changes::default()
+                },
+            );
         }
     }
 
@@ -232,9 +290,35 @@ impl GroundTruth {
         }
     }
 
-    /// Committed records may be lost from now on.
-    pub(crate) fn allow_loss(&mut self) {
-        self.expects_durability = false;
+    pub(crate) fn losses(&mut self) -> &mut losses::Losses {
+        &mut self.cluster.losses
+    }
+
+    /// The directory and the broker of every replica.
+    pub(crate) fn replicas(&self) -> Vec<(String, i32)> {
+        let partitions = self.partitions.values();
+        partitions
+            .flat_map(|(dir, it)| it.replicas.iter().map(|id| (dir.clone(), *id)))
+            .collect()
+    }
+
+    /// Whether the logs that transactions depend on have all their records.
+    pub(crate) fn has_intact_transactions(&self) -> bool {
+        self.cluster.losses.are_intact(&[
+            INPUT,
+            OUTPUT,
+            TABLE,
+            "__transaction_state",
+            "__consumer_offsets",
+        ])
+    }
+
+    /// The same for the consumer, share and streams groups.
+    pub(crate) fn has_intact_groups(&self) -> bool {
+        let losses = &self.cluster.losses;
+        losses.are_intact(&[QUEUE, "__share_group_state", "__consumer_offsets"])
+            && (!self.cluster.scenario.workload.transactional_sharers
+                || losses.are_intact(&["__transaction_state"]))
     }
 
     /// Whether it is correct that the partition in this directory waits for an unclean election:
@@ -248,23 +332,23 @@ impl GroundTruth {
         })
     }
 
-    /// The committed records of a compacted partition, unless the run may lose some.
+    /// The committed records of a compacted partition, unless it may have lost some.
     pub(crate) fn model(&self, dir: &str) -> Option<&Model> {
         self.models
             .by_dir
             .get(dir)
-            .filter(|_| self.expects_durability)
+            .filter(|_| self.cluster.losses.is_intact(dir))
     }
 
-    /// A record whose transaction is open.
-    pub(crate) fn first_pending_record(&self) -> Option<String> {
-        self.expects_durability
-            .then(|| self.ledger.first_pending(&self.models))?
+    /// An open transaction, or a committed record that the copiers have not copied yet.
+    pub(crate) fn unfinished_transaction(&self, with_copies: bool) -> Option<Finding> {
+        self.has_intact_transactions()
+            .then(|| self.ledger.unfinished(&self.models, with_copies))?
     }
 
     /// The violated invariants of transactions, each with its evidence.
     pub(crate) fn check_transactions(&self) -> Vec<(&'static str, String)> {
-        match self.expects_durability {
+        match self.has_intact_transactions() {
             true => self.ledger.check(&self.models),
             false => Vec::new(),
         }
@@ -300,8 +384,11 @@ impl GroundTruth {
                 self.cluster.report(wrong_assignment::NAME, id, detail);
             }
         }
-        if !self.expects_durability {
+        if self.cluster.losses.is_damaged {
             return;
+        }
+        if !changes.unsynced_losses.is_empty() || has_new_metadata {
+            self.note_unsynced_losses(&changes.unsynced_losses);
         }
         for &(voter, state) in &changes.elections {
             self.votes.on_written(&mut self.cluster, voter, state);
@@ -312,12 +399,15 @@ impl GroundTruth {
         }
         if let Some((id, broker)) = id
             .zip(broker.as_deref())
-            .filter(|_| changes.has_stepped_partition)
+            .filter(|_| !changes.stepped.is_empty())
         {
-            self.check_logs(id, broker);
+            changes.stepped.dedup();
+            self.check_step(id, broker, &changes.stepped);
         }
         if !self.may_miss_metadata {
-            self.check_commits(broker.as_deref(), has_new_metadata, &changes);
+            self.check_commits(has_new_metadata, &changes);
+        } else if !changes.disks.is_empty() {
+            self.changed_partitions.extend(self.partitions.keys());
         }
         for (node, file) in changes.recovery_points {
             if let Some(id) = self.cluster.id_of(node) {
@@ -330,37 +420,81 @@ impl GroundTruth {
             }
         }
         let disks = changes.disks.iter();
-        let disks: BTreeSet<i32> = disks.filter_map(|it| self.cluster.id_of(*it)).collect();
+        let disks: BTreeSet<i32> = disks.filter_map(|it| self.cluster.id_of(it.0)).collect();
         disks.into_iter().for_each(|id| self.check_segments(id));
     }
 
-    /// The checks that need the current ISR.
-    fn check_commits(
-        &mut self,
-        broker: Option<&Broker<SimIo>>,
-        has_new_metadata: bool,
-        changes: &Changes,
-    ) {
-        let (cluster, partitions) = (&mut self.cluster, &self.partitions);
-        if let Some(broker) = broker.filter(|_| changes.has_stepped_partition) {
-            self.commits.on_step(cluster, partitions, broker);
+    /// Checks the replicas whose offsets or size have changed.
+    fn check_step(&mut self, id: i32, broker: &Broker<SimIo>, stepped: &[TopicPartition]) {
+        let mut changed = Vec::from_iter(stepped.iter().filter_map(|it| broker.storage.get(it)));
+        if broker.metadata.cache.applied_offset() < self.applied {
+            for handle in &changed {
+                self.check_maximal_isr(id, handle);
+            }
         }
+        changed.retain(|it| {
+            let key = (id, (it.topic_id(), it.name().partition));
+            let state = it
+                .offsets_if_open()
+                .map(|offsets| (offsets, it.size(), it.earliest_offset()));
+            state.is_some_and(|state| self.seen.insert(key, state) != Some(state))
+        });
+        self.check_logs(id, &changed);
+        match self.may_miss_metadata {
+            true => self.seen.clear(),
+            false => self
+                .commits
+                .on_step(&mut self.cluster, &self.partitions, broker, &changed),
+        }
+    }
+
+    /// The checks that need the current ISR.
+    fn check_commits(&mut self, has_new_metadata: bool, changes: &Changes) {
+        let (cluster, partitions) = (&mut self.cluster, &self.partitions);
         if has_new_metadata || !changes.disks.is_empty() {
-            self.commits.check_all(cluster, partitions);
+            let changed = std::mem::take(&mut self.changed_partitions);
+            for (key, (dir, _)) in partitions {
+                if changed.contains(key) {
+                    self.commits.check(cluster, partitions, *key, None);
+                    continue;
+                }
+                for (node, _) in changes
+                    .disks
+                    .iter()
+                    .filter(|it| it.1.as_ref().is_none_or(|it| it == dir))
+                {
+                    self.commits
+                        .check(cluster, partitions, *key, cluster.id_of(*node));
+                }
+            }
+            self.commits.check_metadata(cluster);
         }
         for (dir, start) in &changes.deletions {
             premature_claim::on_deleted(cluster, partitions, dir, *start);
         }
     }
 
-    fn check_logs(&mut self, id: i32, broker: &Broker<SimIo>) {
-        self.check_local_tier(id, broker);
-        let now = self.cluster.recorder.lock().last_at();
-        let Some(server) = self.cluster.server(id) else {
+    fn check_logs(&mut self, id: i32, replicas: &[Handle]) {
+        let Some((node, was_mishandled)) = self
+            .cluster
+            .server(id)
+            .filter(|_| !replicas.is_empty())
+            .map(|it| (it.node.clone(), it.was_mishandled))
+        else {
             return;
         };
-        let (disk, moment) = (server.node.disk(), (now, server.was_mishandled));
-        if let Err(detail) = self.models.on_step(broker, (id, disk), moment) {
+        let now = self.cluster.clock.now();
+        for server in &self.cluster.servers {
+            self.cluster.clocks.observe(now, server.node.wall().at(now));
+        }
+        for handle in replicas {
+            self.check_replica(id, handle);
+        }
+        self.check_local_tier(id, replicas);
+        if let Err(detail) =
+            self.models
+                .on_step(&self.cluster, replicas, (id, node.disk()), was_mishandled)
+        {
             self.cluster.report(wrong_compaction::NAME, id, detail);
         }
     }
@@ -412,7 +546,8 @@ impl GroundTruth {
                 if let Some((_, before)) = before {
                     let leader = self.cluster.server(now.leader);
                     emit_events(leader.map_or(node, |it| it.node.id()), before, now);
-                    if self.expects_durability
+                    if !self.cluster.losses.is_damaged
+                        && self.had_elr
                         && let Some(id) = forgotten_eligible_replica::find(
                             image,
                             &topic.name,
@@ -425,6 +560,17 @@ impl GroundTruth {
                             .report(forgotten_eligible_replica::NAME, id, detail);
                     }
                 }
+                self.changed_partitions.insert((topic.id, index));
+                self.note_election(image, (topic.id, index), now);
+                let policy = image
+                    .topic_configs(&topic.name)
+                    .get("cleanup.policy")
+                    .map(|it| &**it);
+                let mut policies = policy
+                    .into_iter()
+                    .chain(self.cluster.scenario.broker_values("log.cleanup.policy"));
+                self.logs.entry((topic.id, index)).or_default().is_compacted =
+                    policies.any(|it| it.contains("compact"));
                 self.partitions
                     .insert((topic.id, index), (dir, now.clone()));
             }
@@ -432,6 +578,7 @@ impl GroundTruth {
         self.check_registrations(image);
         self.models.on_image(image);
         self.tiers.on_image(image);
+        self.had_elr = image.elr_enabled();
         self.broker_epochs = image.brokers().map(|it| (it.id, it.epoch)).collect();
     }
 }

@@ -49,7 +49,10 @@ fn starts_segment(cluster: &Cluster, id: i32, dir: &str, offset: i64) -> bool {
 
 /// Checks a DeleteRecords response (KIP-107).
 pub(super) fn on_deleted(cluster: &mut Cluster, partitions: &Partitions, dir: &str, start: i64) {
-    let Some((key, (_, partition))) = partitions.iter().find(|(_, (name, _))| name == dir) else {
+    let Some((key, (_, partition))) = partitions
+        .iter()
+        .find(|(_, (name, _))| name == dir && cluster.losses.is_intact(dir))
+    else {
         return;
     };
     for &id in &partition.isr {

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use ottla::broker::Broker;
 use ottla_core::{
     log::remote::{Manifest, PartitionKey, RemoteSegment, names},
     metadata::MetadataImage,
@@ -11,13 +10,12 @@ use ottla_core::{
 use ottla_io::objects::MemoryStore;
 use ottla_wire::Uuid;
 
-use super::GroundTruth;
+use super::{GroundTruth, Handle, losses::Losses};
 use crate::{
     comparisons,
     disk::DiskDevice,
     event::{NodeId, batches},
     hash::digest,
-    io::SimIo,
     scenario::Scenario,
     store::DELETE_DELAY,
 };
@@ -165,7 +163,7 @@ impl TieredLog {
         }
     }
 
-    /// Checks a manifest that replaces the present one, in a run that may lose no record.
+    /// Checks a manifest that replaces the present one, of a partition that has lost no record.
     fn check_history(&self, next: &Manifest) -> Result<(), String> {
         let (start, end) = (
             self.manifest.as_ref().map_or(0, Manifest::log_start),
@@ -248,7 +246,7 @@ impl Tiers {
         &mut self,
         store: &MemoryStore,
         name: &str,
-        (expects_durability, now): (bool, u64),
+        (losses, now): (&Losses, u64),
     ) -> Result<(), Violation> {
         let Some((key, directory, file)) = parse(name) else {
             return Ok(());
@@ -285,11 +283,11 @@ impl Tiers {
             let object = objects.get(&format!("{directory}/{}", segment.name()));
             comparisons::count(MISSING_OBJECT.0);
             let object = object.ok_or_else(|| missing(&segment.name()))?;
-            if expects_durability {
+            if losses.is_intact(&dir) {
                 log.check_segment(segment, object).map_err(wrong)?;
             }
         }
-        if expects_durability {
+        if losses.is_intact(&dir) {
             log.check_history(&next).map_err(wrong)?;
         }
         log.replace_manifest(next, now);
@@ -341,12 +339,38 @@ impl GroundTruth {
             let detail = format!("a copy of the cluster has changed {name}");
             self.cluster.report(UNASKED_DELETION.0, -1, detail);
         }
+        if let Some((invariant, detail)) = self.check_remote_snapshots(store, name) {
+            self.cluster
+                .report(invariant, -1, format!("in the object store, {detail}"));
+        }
         if let Err((invariant, detail)) =
             self.tiers
-                .on_object_changed(store, name, (self.expects_durability, now))
+                .on_object_changed(store, name, (&self.cluster.losses, now))
         {
             self.cluster.report(invariant, -1, detail);
         }
+    }
+
+    /// Checks the producer snapshots of the objects that a manifest names for the first time.
+    fn check_remote_snapshots(&self, store: &MemoryStore, name: &str) -> Option<Violation> {
+        let (key, directory, _) = parse(name).filter(|it| it.2 == names::MANIFEST)?;
+        let (objects, log) = (store.objects(), self.tiers.logs.get(&key)?);
+        let known = log.manifest.as_ref().map_or(&[][..], Manifest::segments);
+        let next = Manifest::decode(objects.get(name)?).ok()?;
+        next.segments()
+            .iter()
+            .filter(|it| !known.contains(it))
+            .find_map(|segment| {
+                let (object, range) = (
+                    objects.get(&format!("{directory}/{}", segment.name()))?,
+                    segment.snapshot_range(),
+                );
+                self.check_snapshot(
+                    &log.dir,
+                    segment.offsets().end,
+                    object.get(range.start as usize..range.end as usize)?,
+                )
+            })
     }
 
     /// An operator has replaced or deleted a manifest.
@@ -370,7 +394,7 @@ impl GroundTruth {
     }
 
     /// Updates the models from a broker's replicas, and checks what those have deleted.
-    pub(super) fn check_local_tier(&mut self, id: i32, broker: &Broker<SimIo>) {
+    pub(super) fn check_local_tier(&mut self, id: i32, replicas: &[Handle]) {
         let Some(server) = self
             .cluster
             .server(id)
@@ -379,12 +403,15 @@ impl GroundTruth {
             return;
         };
         let node = server.node.clone();
-        for handle in broker.storage.iter() {
+        for handle in replicas {
             let log = self
                 .tiers
                 .logs
                 .get_mut(&(handle.topic_id(), handle.name().partition));
-            let (Some(log), Some(offsets)) = (log, handle.offsets_if_open()) else {
+            let (Some(log), Some(offsets)) = (
+                log.filter(|it| self.cluster.losses.is_intact(&it.dir)),
+                handle.offsets_if_open(),
+            ) else {
                 continue;
             };
             if offsets.high_watermark > log.end {

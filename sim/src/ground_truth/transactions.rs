@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::wrong_compaction::Models;
+use super::{Finding, wrong_compaction::Models};
 use crate::{
     comparisons,
     event::Visibility,
@@ -12,7 +12,7 @@ use crate::{
 };
 
 const TORN: &str = "torn_transaction";
-pub(crate) const HANGING: &str = "hanging_transaction";
+const HANGING: &str = "hanging_transaction";
 const NOT_ONCE: &str = "not_exactly_once";
 
 pub(crate) const INVARIANTS: [(&str, &str); 3] = [
@@ -43,6 +43,9 @@ pub(crate) enum Intent {
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     intents: BTreeMap<String, Intent>,
+    /// Every transactional id, with the number of its requests that may still arrive and end a
+    /// later transaction.
+    pub(crate) unanswered: BTreeMap<String, u32>,
 }
 
 impl Ledger {
@@ -59,14 +62,20 @@ impl Ledger {
             .collect()
     }
 
-    /// A record whose transaction has no marker.
-    pub(super) fn first_pending(&self, models: &Models) -> Option<String> {
+    /// A record whose transaction has no marker or, `with_copies`, an input without an output.
+    pub(super) fn unfinished(&self, models: &Models, with_copies: bool) -> Option<Finding> {
         comparisons::add(HANGING, self.intents.len());
         models.by_dir.iter().find_map(|(dir, model)| {
-            let mut records = model.log.records.iter();
-            records
-                .find(|(_, it)| it.visibility == Visibility::Pending)
-                .map(|(offset, _)| format!("{dir}@{offset}"))
+            if let Some(offset) = model.log.first_pending() {
+                return Some((
+                    HANGING,
+                    format!("the transaction of {dir}@{offset} is open"),
+                ));
+            }
+            let index = dir.strip_prefix(INPUT).filter(|_| with_copies)?;
+            let copied = visible_values(models, &format!("{OUTPUT}{index}")).count();
+            let (_, offset, _) = visible_values(models, dir).nth(copied)?;
+            Some((NOT_ONCE, format!("{dir}@{offset} has no copy")))
         })
     }
 

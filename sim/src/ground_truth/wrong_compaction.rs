@@ -5,15 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use ottla::broker::Broker;
 use ottla_core::metadata::MetadataImage;
 use ottla_wire::Uuid;
 
+use super::{Cluster, Handle};
 use crate::{
     comparisons,
     disk::DiskDevice,
     event::{RecordLog, StoredRecord, Visibility, batches},
-    io::SimIo,
     settings::{INPUT, OUTPUT},
 };
 
@@ -29,6 +28,8 @@ pub(crate) struct Model {
     committed_at: BTreeMap<i64, u64>,
     /// How long tombstones and markers must stay, in nanoseconds.
     delete_retention: u64,
+    /// How much earlier the servers' clocks can end that time.
+    clock_spread: u64,
     /// The highest log start offset of any replica.
     start: i64,
     /// The high watermark and size of each replica at its last step, and the number of records
@@ -43,7 +44,9 @@ impl Model {
             return true;
         };
         let committed = self.committed_at.range(offset + 1..).next();
-        let is_expired = committed.is_some_and(|(_, at)| now - at >= self.delete_retention);
+        let is_expired = committed.is_some_and(|(_, at)| {
+            now - at >= self.delete_retention.saturating_sub(self.clock_spread)
+        });
         match logged.visibility {
             Visibility::Pending => false,
             Visibility::Aborted => true,
@@ -211,18 +214,9 @@ pub(super) struct Models {
     /// By the name of the partition's directory. A topic with such a name is never deleted.
     pub(super) by_dir: BTreeMap<String, Model>,
     dirs: BTreeMap<(Uuid, i32), String>,
-    /// If so, a broker's clock may pass a delete horizon at any time.
-    has_clock_faults: bool,
 }
 
 impl Models {
-    pub(super) fn new(has_clock_faults: bool) -> Self {
-        Self {
-            has_clock_faults,
-            ..Self::default()
-        }
-    }
-
     pub(super) fn on_image(&mut self, image: &MetadataImage) {
         for topic in image.topics() {
             let config = |key: &str| image.topic_configs(&topic.name).get(key);
@@ -232,7 +226,7 @@ impl Models {
                 continue;
             }
             let millis = config("delete.retention.ms").and_then(|it| it.parse::<u64>().ok());
-            let millis = millis.filter(|_| !self.has_clock_faults).unwrap_or(0);
+            let millis = millis.unwrap_or(0);
             for index in 0..topic.partition_count() {
                 let dir = self
                     .dirs
@@ -248,13 +242,17 @@ impl Models {
     /// Updates the models from the replicas of a broker, and checks those.
     pub(super) fn on_step(
         &mut self,
-        broker: &Broker<SimIo>,
+        cluster: &Cluster,
+        replicas: &[Handle],
         (id, disk): (i32, &DiskDevice),
-        (now, was_mishandled): (u64, bool),
+        was_mishandled: bool,
     ) -> Result<(), String> {
-        for handle in broker.storage.iter() {
+        let now = cluster.recorder.lock().last_at();
+        for handle in replicas {
             let dir = self.dirs.get(&(handle.topic_id(), handle.name().partition));
-            let model = dir.and_then(|dir| self.by_dir.get_mut(dir));
+            let model = dir
+                .filter(|dir| cluster.losses.is_intact(dir))
+                .and_then(|dir| self.by_dir.get_mut(dir));
             let (Some(dir), Some(model), Some(offsets)) = (dir, model, handle.offsets_if_open())
             else {
                 continue;
@@ -264,6 +262,7 @@ impl Models {
             if was_mishandled && handle.first_lost_offset().is_some() {
                 continue;
             }
+            model.clock_spread = cluster.clocks.spread();
             model.start = model.start.max(handle.earliest_offset().unwrap_or(0));
             let state = (offsets.high_watermark, handle.size());
             if std::mem::replace(&mut model.replicas.entry(id).or_default().0, state) == state {
@@ -274,6 +273,9 @@ impl Models {
                 model
                     .extend(disk, dir, offsets.high_watermark, now)
                     .map_err(fail)?;
+            }
+            if cluster.losses.rotten.get(dir) == Some(&id) {
+                continue;
             }
             let span = (offsets.log_start, offsets.high_watermark.min(model.end));
             model

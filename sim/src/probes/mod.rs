@@ -7,6 +7,7 @@
 //! points has the same history as it would have unobserved.
 
 mod coverage;
+mod disturbances;
 mod messages;
 mod observer;
 
@@ -15,10 +16,12 @@ use std::{
     collections::BTreeSet,
     future::poll_fn,
     rc::Rc,
+    sync::Arc,
     time::Duration,
 };
 
 use futures_util::future::BoxFuture;
+use ottla::storage::TopicPartition;
 use ottla_core::{
     buggify::Point,
     probe::{self, Machine, State},
@@ -44,19 +47,6 @@ thread_local! {
     static NODE: Cell<NodeId> = const { Cell::new(NodeId::WORLD) };
 }
 
-/// The inputs of a partition that can advance its high watermark or its log start offset.
-const OFFSET_INPUTS: [&str; 9] = [
-    "Changed",
-    "Configure",
-    "DeleteRecords",
-    "IsrAnswered",
-    "Lead",
-    "LeaderAnswered",
-    "ReplicaFetched",
-    "Synced",
-    "Timer",
-];
-
 /// Where an event occurred.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Occurrence {
@@ -79,6 +69,7 @@ struct Notes {
     coverage: coverage::Coverage,
     messages: messages::Messages,
     changes: Changes,
+    disturbances: disturbances::Disturbances,
 }
 
 fn with<T>(update: impl FnOnce(&mut Notes) -> T) -> Option<T> {
@@ -104,6 +95,7 @@ pub(crate) fn start(
         coverage: coverage::Coverage::default(),
         messages: messages::Messages::default(),
         changes: Changes::default(),
+        disturbances: disturbances::Disturbances::default(),
     }));
     OBSERVER.set(Some(Box::new(observer)));
 }
@@ -126,6 +118,12 @@ pub(crate) fn observer<T>(update: impl FnOnce(&mut dyn Observer) -> T) -> Option
 /// Notes a change that the ground truth must look at after the current poll.
 pub(crate) fn note(update: impl FnOnce(&mut Changes)) {
     with(|notes| update(&mut notes.changes));
+}
+
+pub(crate) fn disturbances<T: Default>(
+    update: impl FnOnce(&mut disturbances::Disturbances) -> T,
+) -> T {
+    with(|notes| update(&mut notes.disturbances)).unwrap_or_default()
 }
 
 /// Sets the points that may be forced from now on.
@@ -152,6 +150,7 @@ pub(crate) fn emit(node: NodeId, source: &'static str, name: &'static str) {
 
 /// Derives protocol events and changes from an event of the history.
 fn on_recorded(node: NodeId, what: &EventKind) {
+    disturbances(|it| it.on_event(node, what));
     let (source, name) = match what {
         EventKind::DiskWrite { .. } => ("disk", "write"),
         EventKind::DiskSyncBegun { .. } => ("disk", "sync"),
@@ -163,7 +162,10 @@ fn on_recorded(node: NodeId, what: &EventKind) {
         EventKind::ProcessStarted(_) => ("process", "started"),
         EventKind::ProcessReady => ("process", "ready"),
         EventKind::ProcessStopping => ("process", "stopping"),
-        EventKind::PowerLost { .. } => return note(|changes| changes.disks.push(node)),
+        EventKind::PowerLost { .. } => return note(|changes| changes.disks.push((node, None))),
+        EventKind::Work(WorkloadEvent::UnsyncedLost) => {
+            return note(|changes| changes.unsynced_losses.push(node));
+        }
         EventKind::Work(WorkloadEvent::Deleted {
             partition,
             log_start,
@@ -171,9 +173,26 @@ fn on_recorded(node: NodeId, what: &EventKind) {
         _ => return,
     };
     if let "truncate" | "segment" | "other" = name {
-        note(|changes| changes.disks.push(node));
+        let dir = match what {
+            EventKind::DiskName { path, .. } => partition_dir(path),
+            _ => None,
+        };
+        note(|changes| changes.disks.push((node, dir)));
     }
     emit(node, source, name);
+}
+
+/// The live partition directory that contains the file at `path`.
+fn partition_dir(path: &str) -> Option<String> {
+    let dir = path
+        .split('/')
+        .nth(2)
+        .filter(|_| path.split('/').count() == 4)?;
+    dir.rsplit_once('-')?
+        .1
+        .parse::<i32>()
+        .ok()
+        .map(|_| dir.to_owned())
 }
 
 fn file_kind(path: &str) -> &'static str {
@@ -251,7 +270,7 @@ impl probe::Listener for Listener {
         let node = NODE.get();
         with(|notes| {
             notes.coverage.add(machine, from, input);
-            notes.changes.has_stepped_partition |= OFFSET_INPUTS.contains(&input);
+
             if node == NodeId::WORLD || !notes.is_listening() {
                 return;
             }
@@ -260,6 +279,15 @@ impl probe::Listener for Listener {
                 let event = ProtocolEvent::Named(machine.name, name);
                 notes.emit(event, Occurrence { node, peer: node });
             }
+        });
+    }
+
+    fn on_replica_stepped(&self, topic: &Arc<str>, partition: i32) {
+        note(|changes| {
+            changes.stepped.push(TopicPartition {
+                topic: Arc::clone(topic),
+                partition,
+            })
         });
     }
 

@@ -24,10 +24,13 @@ pub(crate) trait Observer: Any {
 /// What has happened since the last check.
 #[derive(Default)]
 pub(crate) struct Changes {
-    /// A partition of the polled node handled an input that can advance its high watermark.
-    pub(crate) has_stepped_partition: bool,
-    /// The nodes that truncated, renamed or removed a file, or lost power.
-    pub(crate) disks: Vec<NodeId>,
+    /// The replicas of the polled node that handled an input.
+    pub(crate) stepped: Vec<ottla::storage::TopicPartition>,
+    /// The nodes that truncated, renamed or removed a file, or lost power. Each has the name of the
+    /// partition's directory, if no other is affected.
+    pub(crate) disks: Vec<(NodeId, Option<String>)>,
+    /// The nodes that lost power or failed a sync.
+    pub(crate) unsynced_losses: Vec<NodeId>,
     /// The election states that were written, in order.
     pub(crate) elections: Vec<(NodeId, ElectionState)>,
     /// The `recovery-point-offset-checkpoint` files that were written.

@@ -24,9 +24,10 @@ use crate::{
         consumer::{self, ConsumerPlan, Start},
         faulty_producer::FaultyProducerPlan,
         groups::{GroupClient, sharer, streamer, subscriber},
-        keyed, list_offsets, malformed_client,
+        inspector, keyed, list_offsets, malformed_client,
         member::{self, GroupProgress, MemberPlan, Signals},
         model_reader::ModelClient,
+        operator,
         producer::{self, ProducerPlan},
         session::{self, SessionPlan},
         tenant::{self, TenantPlan},
@@ -41,6 +42,8 @@ pub(super) struct Client {
     pub(super) role: Role,
     /// Set when the workload has finished.
     pub(super) done: watch::Sender<bool>,
+    /// Set when its period in the schedule ends.
+    pub(super) leaves: watch::Sender<bool>,
     /// The consumed offsets, for a client that reads all partitions on its own.
     pub(super) progress: GroupProgress,
     application: Option<Main>,
@@ -83,6 +86,10 @@ pub(super) enum Role {
     Sharer,
     /// Runs two members of a streams group.
     Streamer,
+    /// Checks ListOffsets, and describes groups and transactions.
+    Inspector,
+    /// Reassigns partitions and upgrades features.
+    Operator,
     /// A process of an application under test.
     Application,
 }
@@ -105,6 +112,8 @@ impl Role {
             "subscriber" => Self::Subscriber,
             "sharer" => Self::Sharer,
             "streamer" => Self::Streamer,
+            "inspector" => Self::Inspector,
+            "operator" => Self::Operator,
             _ => Self::Consumer,
         }
     }
@@ -130,6 +139,7 @@ impl Client {
             role,
             application,
             done: watch::channel(false).0,
+            leaves: watch::channel(false).0,
             progress: GroupProgress::default(),
             index: digits.parse().unwrap_or(0),
             incarnations: Mutex::new(0),
@@ -156,8 +166,11 @@ impl Harness {
     pub(super) fn start_client(&self, client: &Client) {
         let io = client.node.start();
         let number = client.next_incarnation();
+        let period = self.scenario().schedule.get(&**client.node.name());
         let stop = match client.role {
-            Role::Admin | Role::Tenant => self.stops().admins.subscribe(),
+            _ if period.is_some_and(|it| it.until.is_some()) => client.leaves.subscribe(),
+            Role::Copier => self.stops().copiers.subscribe(),
+            Role::Admin | Role::Tenant | Role::Operator => self.stops().admins.subscribe(),
             role if role.reads_to_the_end() => self.stops().readers.subscribe(),
             _ => self.stops().writers.subscribe(),
         };
@@ -200,7 +213,14 @@ impl Harness {
                     partitions,
                     ..plan
                 };
-                producer::produce(io, recorder, plan, random, stop).boxed()
+                producer::produce_with(
+                    io,
+                    recorder,
+                    (plan, workload.producer_config.clone()),
+                    random,
+                    stop,
+                )
+                .boxed()
             }
             Role::Consumer => {
                 let plan = ConsumerPlan {
@@ -228,7 +248,15 @@ impl Harness {
                     stop,
                 };
                 let progress = self.progress().clone();
-                member::run(io, recorder, plan, progress, random, signals).boxed()
+                member::run_with(
+                    io,
+                    recorder,
+                    (plan, workload.member_config.clone()),
+                    progress,
+                    random,
+                    signals,
+                )
+                .boxed()
             }
             Role::FetchSessionConsumer => {
                 let plan = SessionPlan {
@@ -275,7 +303,9 @@ impl Harness {
             | Role::Copier
             | Role::Subscriber
             | Role::Sharer
-            | Role::Streamer => self.model_task(client, number, io, random, stop),
+            | Role::Streamer
+            | Role::Inspector
+            | Role::Operator => self.model_task(client, number, io, random, stop),
             Role::Malformed => {
                 let plan = FaultyProducerPlan {
                     // Reserves a range of producer numbers for each process.
@@ -324,7 +354,8 @@ impl Harness {
         let member = |own| GroupClient {
             client: own,
             holder: (client.node.name().to_string(), 0),
-            is_fault_free: self.scenario().is_fault_free(),
+            is_fault_free: self.is_undisturbed(),
+            is_transactional: self.workload().transactional_sharers,
         };
         match client.role {
             Role::Subscriber => subscriber::run(member(own), random, stop).boxed(),
@@ -332,6 +363,16 @@ impl Harness {
             Role::Streamer => streamer::run(member(own), random, stop).boxed(),
             Role::Transactor => transactor::run(plan(own), random, stop).boxed(),
             Role::Copier => copier::run(plan(own), random, stop).boxed(),
+            Role::Operator => operator::run(own, random, stop).boxed(),
+            Role::Inspector => inspector::run(
+                ModelClient {
+                    partitions: self.all_partitions(),
+                    ..own
+                },
+                random,
+                stop,
+            )
+            .boxed(),
             _ => keyed::run(own, random, stop).boxed(),
         }
     }
@@ -346,7 +387,7 @@ impl Harness {
                 .collect(),
             host: client.node.address().to_string(),
             topic: self.topic_names().swap_remove(0),
-            is_durable: scenario.expects_durability() && !self.expects_damage(),
+            is_durable: !self.expects_damage(),
             is_fault_free: scenario.is_fault_free(),
         }
     }

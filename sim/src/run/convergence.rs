@@ -233,37 +233,15 @@ impl Harness {
         if offline.is_empty() {
             return;
         }
-        self.record_possible_loss("the disk of the last ISR member is lost".to_owned());
-        for one in &offline {
-            let partition = TopicPartition {
-                topic: Arc::from(&*one.topic),
-                partition: one.partition,
-            };
-            // Lost offset commits can affect any partition.
-            let partition = Some(&partition).filter(|one| !one.topic.starts_with("__"));
-            self.record_reported_damage(
-                partition,
-                "the operator requested an unclean election".to_owned(),
-            );
-        }
+        ground_truth::with(|it| {
+            it.losses()
+                .requested
+                .extend(offline.iter().map(ToString::to_string))
+        });
         // The caller's loop retries on failure.
         let _ = admin
             .elect_leaders(ElectionType::Unclean, Some(&offline))
             .await;
-    }
-
-    /// Notifies the checkers that a topic allows unclean leader election and may lose records. They
-    /// still check that group members detect the truncation.
-    pub(super) fn record_unclean_election_risk(&self, topic: &str, partitions: i32) {
-        self.record_possible_loss(format!("{topic} allows unclean leader election"));
-        for partition in 0..partitions {
-            let partition = TopicPartition {
-                topic: topic.into(),
-                partition,
-            };
-            let how = "unclean.leader.election.enable".to_owned();
-            self.record_reported_damage(Some(&partition), how);
-        }
     }
 }
 

@@ -16,7 +16,6 @@ use crate::{
     workload::{
         consumer, list_offsets,
         member::GroupProgress,
-        producer::{self, Burst},
         raw::{EARLIEST, Fetched, LATEST, RawClient, RawError},
     },
 };
@@ -31,9 +30,8 @@ const PIPELINED_REQUESTS: u32 = 150;
 const PIPELINE_ATTEMPTS: u32 = 5;
 /// The number of timestamp lookups per partition on the idle cluster.
 const TIMESTAMP_LOOKUPS: u64 = 40;
-
-/// The first producer number for the writes that follow the workload.
-const LAST_PRODUCERS: u32 = 900_000;
+/// How many partitions of a topic get them.
+const PROBED_PARTITIONS: i32 = 8;
 
 /// Identifies one of the two final passes over all logs.
 #[derive(Clone, Copy)]
@@ -90,23 +88,32 @@ impl Harness {
         let Some(admin) = consumer::admin(io.clone(), &self.bootstrap()) else {
             return;
         };
+        // These cost the same in every run, so most short runs leave them out.
+        let has_probes = self.scenario().expect.idle_checks
+            || self.world().random("probes of the logs").chance(1, 5);
         self.servers()[0].record_truncations();
         for partition in self.partitions() {
             self.read_log(&mut raw, &partition, pass).await;
             self.read_commits(&admin, &partition).await;
             if matches!(pass, ReadPass::Final) {
-                self.look_up_timestamps(&io, &mut raw, &partition).await;
+                if has_probes && partition.partition < PROBED_PARTITIONS {
+                    self.look_up_timestamps(&io, &mut raw, &partition).await;
+                }
                 self.record_log_size(&admin, &partition).await;
             }
             self.read_files(&partition);
         }
-        if matches!(pass, ReadPass::Final) && !self.expects_damage() {
+        if matches!(pass, ReadPass::Final) && has_probes && !self.expects_damage() {
             self.check_pipelining(&mut raw).await;
         }
         for partition in self.own_topics().partitions() {
             self.read_log(&mut raw, &partition, pass).await;
         }
+        if self.scenario().cluster.upgraded && !self.expects_damage() {
+            self.check_upgraded_records(&mut raw).await;
+        }
         self.read_replicas(&admin).await;
+        self.check_replica_files().await;
     }
 
     /// Records the state of idle logs with retention. Call this before further writes, which would
@@ -134,22 +141,6 @@ impl Harness {
     fn broker_wall_time(&self) -> i64 {
         let wall = self.servers()[0].node().wall();
         wall.at(self.world().clock().now())
-    }
-
-    /// Produces a few more records to each partition. Otherwise a fully consumed partition that has
-    /// no owner in the group would go unnoticed.
-    pub(super) async fn write_to_every_partition(&self) {
-        let io = self.checker_node().start();
-        let (recorder, bootstrap) = (self.world().recorder(), self.bootstrap());
-        let mut random = self.world().random("what is written last");
-        for (producer, partition) in (LAST_PRODUCERS..).zip(self.partitions()) {
-            let burst = Burst {
-                producer,
-                partition,
-                records: 2,
-            };
-            producer::burst(&io, recorder, &bootstrap, burst, &mut random).await;
-        }
     }
 
     async fn back_off(&self) {

@@ -6,7 +6,6 @@ use ottla_client::admin::{Admin, ConfigAlteration, ConfigResource, ResourceType}
 
 use super::harness::Harness;
 use crate::{
-    event::NodeId,
     ground_truth,
     io::SimIo,
     workload::groups::{sharer, streamer, subscriber},
@@ -23,8 +22,14 @@ impl Harness {
                 kind: ResourceType::Group,
                 name: sharer::GROUP.into(),
             };
-            let earliest = [ConfigAlteration::set("share.auto.offset.reset", "earliest")];
-            if let Err(error) = admin.alter_configs(&group, &earliest, false).await {
+            let mut changes = vec![ConfigAlteration::set("share.auto.offset.reset", "earliest")];
+            if self.workload().transactional_sharers {
+                changes.push(ConfigAlteration::set(
+                    "share.isolation.level",
+                    "read_committed",
+                ));
+            }
+            if let Err(error) = admin.alter_configs(&group, &changes, false).await {
                 self.report_stuck(format!(
                     "configuring group {} failed: {error}",
                     sharer::GROUP
@@ -35,30 +40,15 @@ impl Harness {
 
     /// Waits until every task has an owner and every record is done. The clients must be running.
     pub(super) async fn check_groups(&self) {
-        let (clock, workload) = (self.world().clock(), &self.scenario().workload);
+        let workload = self.workload();
         let partitions = subscriber::tasks().filter(|_| workload.subscribers > 0);
         let tasks: Vec<String> = partitions
             .chain(streamer::tasks().filter(|_| workload.streamers > 0))
             .collect();
-        let deadline = clock.now() + COMPLETION_TIMEOUT.as_nanos() as u64;
+        ground_truth::with(|it| it.groups.drain());
         let unfinished = || {
-            ground_truth::with(|it| {
-                it.groups.is_draining = true;
-                it.expects_durability
-                    .then(|| it.groups.unfinished(&tasks))?
-            })
+            ground_truth::with(|it| it.has_intact_groups().then(|| it.groups.unfinished(&tasks)))??
         };
-        while let Some((invariant, detail)) =
-            unfinished().flatten().filter(|_| !self.expects_damage())
-        {
-            if clock.now() > deadline {
-                let detail = format!("{detail}, {COMPLETION_TIMEOUT:?} after the faults ended");
-                return self
-                    .world()
-                    .recorder()
-                    .violation(NodeId::WORLD, invariant, detail);
-            }
-            clock.sleep(Duration::from_millis(200)).await;
-        }
+        self.expect_within(COMPLETION_TIMEOUT, unfinished).await;
     }
 }

@@ -2,13 +2,17 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use ottla_core::metadata::features::TRANSACTION_VERSION;
 
 use super::harness::Harness;
 use crate::{
     event::{NodeId, TopicPartition},
-    ground_truth::{self, HANGING},
-    workload::{model_reader::ModelClient, transactional::TransactionPlan},
+    ground_truth,
+    workload::{
+        model_reader::ModelClient,
+        transactional::{self, TransactionPlan},
+    },
 };
 
 /// Covers a transaction's timeout, and requests that were in flight when the faults ended.
@@ -33,22 +37,48 @@ impl Harness {
             has_version_2: levels
                 .iter()
                 .any(|(name, level)| name == TRANSACTION_VERSION && level >= 2),
-            is_fault_free: scenario.is_fault_free(),
+            is_fault_free: self.is_undisturbed(),
+            has_clock_faults: scenario.has_clock_faults(),
         }
     }
 
-    /// Waits until every transaction has ended, and checks them all. The clients must have stopped.
-    pub(super) async fn check_transactions(&self) {
-        let (clock, recorder) = (self.world().clock(), self.world().recorder());
-        let deadline = clock.now() + COMPLETION_TIMEOUT.as_nanos() as u64;
-        while let Some(record) = ground_truth::with(|it| it.first_pending_record()).flatten() {
-            if clock.now() > deadline {
-                let detail = format!(
-                    "the transaction of {record} is open {COMPLETION_TIMEOUT:?} after its producer stopped"
-                );
-                return recorder.violation(NodeId::WORLD, HANGING, detail);
-            }
-            clock.sleep(Duration::from_millis(200)).await;
+    /// Waits until every transaction has ended and, `with_copies`, every input has its output.
+    pub(super) async fn wait_for_transactions(&self, with_copies: bool) -> bool {
+        self.expect_within(COMPLETION_TIMEOUT, || {
+            ground_truth::with(|it| it.unfinished_transaction(with_copies))?
+        })
+        .await
+    }
+
+    /// Commits once more with each transactional id, and checks all transactions. The clients must
+    /// have stopped. Each call needs another `round`.
+    pub(super) async fn check_transactions(&self, round: u32) {
+        let recorder = self.world().recorder();
+        // A new producer would abort a hanging transaction, and so hide it.
+        if !self.wait_for_transactions(false).await {
+            return;
+        }
+        let ids = ground_truth::with(|it| {
+            it.has_intact_transactions()
+                .then(|| it.ledger.unanswered.clone())
+        });
+        let client = ModelClient {
+            io: self.checker_node().start(),
+            recorder: recorder.clone(),
+            number: round,
+            bootstrap: self.bootstrap(),
+            partitions: Vec::new(),
+            rack: None,
+        };
+        join_all(
+            ids.flatten()
+                .unwrap_or_default()
+                .into_keys()
+                .map(|id| transactional::commit_once(&client, id)),
+        )
+        .await;
+        if !self.wait_for_transactions(false).await {
+            return;
         }
         for (invariant, detail) in
             ground_truth::with(|it| it.check_transactions()).unwrap_or_default()

@@ -113,6 +113,7 @@ impl Scenario {
                 scenario.add_aim(focus, event, random);
             }
         }
+        scenario.protect_page_caches();
         scenario
     }
 
@@ -191,6 +192,10 @@ impl Scenario {
         for _ in 0..random.within(1..=3) {
             let focus = self.mostly(focus, random);
             points.push(PointName(random.pick(focus.points).name));
+        }
+        // Some windows open only if several choices coincide.
+        if random.chance(1, 4) {
+            points.extend(focus.points.iter().map(|it| PointName(it.name)));
         }
         points.sort_by_key(|point| point.0);
         points.dedup();

@@ -33,6 +33,9 @@ pub struct Cluster {
     /// Defaults to the latest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub release: Option<String>,
+    /// Whether a single broker starts on a log directory that the first release of Ottla wrote.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub upgraded: bool,
     /// The capacity of each node's disk.
     pub disk_bytes: u64,
     /// Whether each file is synced separately, so that `syncfs` cannot hide a missing sync. The key
@@ -67,6 +70,7 @@ impl Default for Cluster {
             dynamic_quorum: false,
             secured: false,
             release: None,
+            upgraded: false,
             disk_bytes: 4 << 30,
             syncs_alone: false,
             config: BTreeMap::new(),
@@ -170,6 +174,11 @@ impl Cluster {
                 Err("more voters than brokers; use `controllers` for controller-only nodes")
             }
             _ if self.levels().is_none() => Err("unknown release; expected one from 3.3 to 4.3"),
+            _ if self.upgraded
+                && (self.members().len() > 1 || self.release.is_some() || self.dynamic_quorum) =>
+            {
+                Err("upgraded needs a single node, without `release` or `dynamic_quorum`")
+            }
             _ if workload.tenants > 0 && !self.secured => Err("tenants need `secured = true`"),
             _ => Ok(()),
         }

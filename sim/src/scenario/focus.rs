@@ -74,12 +74,14 @@ pub(super) static STORAGE: Focus = Focus {
     events: "disk:write disk:sync disk:truncate file:segment file:checkpoint file:checkpoint \
              file:snapshot file:other process:started process:ready process:stopping fault:ended \
              partition:offline partition:unsynced partition:DeleteRecords partition:ChangeFailed \
-             partition:SyncFailed response:Produce response:Fetch response:DeleteRecords",
+             partition:SyncFailed response:Produce response:Fetch response:DeleteRecords \
+             journal:acquiring journal:releasing journal:unrestored replica:reopening",
     messages: &[(ApiKey::Produce, "process:ready")],
     points: &[
         &buggify::LATE_DISK_COMPLETION,
         &buggify::LATE_FETCH_READ,
         &buggify::LATE_SEGMENT_SWAP,
+        &buggify::LATE_JOURNAL_FRAME,
     ],
 };
 
@@ -271,7 +273,7 @@ pub(super) static MODERN_GROUPS: Focus = Focus {
     conditions: &[SlowDisk, SlowNetwork, LateReads],
     events: "group:loading group:reconciling group:reconciling group:uncommitted \
              response:ConsumerGroupHeartbeat response:ShareAcknowledge response:ShareFetch \
-             request:WriteShareGroupState response:StreamsGroupHeartbeat",
+             request:WriteShareGroupState response:StreamsGroupHeartbeat share:reading share:Written",
     messages: &[
         (ApiKey::ConsumerGroupHeartbeat, "group:reconciling"),
         (ApiKey::StreamsGroupHeartbeat, "group:reconciling"),

@@ -19,7 +19,7 @@ const BATCHES_MAX: u64 = 600;
 const DENSE_BATCHES_MAX: u64 = 150;
 
 /// One run in this many ignores [`BATCHES_MAX`].
-const HEAVY_ONE_IN: u64 = 20;
+const HEAVY_ONE_IN: u64 = 100;
 
 /// One cluster in this many has a single fault, which allows a bound on the write outage.
 const ONE_FAULT_ONE_IN: u64 = 7;
@@ -43,6 +43,7 @@ impl Scenario {
         if random.chance(2, 3) {
             scenario.make_dense(&mut random);
         }
+        scenario.add_independent_features(seed);
         scenario.maybe_secure(seed);
         scenario.maybe_tier(seed);
         scenario.maybe_compact(seed);
@@ -190,6 +191,7 @@ impl Scenario {
             buggify: None,
             expect: Expect::default(),
             applications: Vec::new(),
+            schedule: BTreeMap::new(),
         };
         if random.chance(1, 3) {
             scenario.faults = scenario.clock_faults(&mut random);
@@ -249,8 +251,6 @@ impl Scenario {
             ..random_topology(&mut random)
         };
         scenario.maybe_shorten_timeouts(seed);
-        // These consumers fetch all partitions from one broker.
-        scenario.workload.session_readers = 0;
         // A broker that loses its disk replicates the data from the others.
         let members = scenario.cluster.members().into_iter();
         // A quorum of two voters does not survive the loss of one voter's disk.
@@ -258,7 +258,7 @@ impl Scenario {
         let can_wipe_voter = voters.count() > 2;
         let brokers = members.filter(|member| can_wipe_voter || !member.is_controller);
         let brokers: Vec<String> = brokers.map(|member| member.name).collect();
-        let loses_a_disk = scenario.cluster.dynamic_quorum && random.chance(1, 4);
+        let loses_a_disk = random.chance(1, 6);
         if loses_a_disk && !brokers.is_empty() {
             scenario.faults = vec![Fault {
                 at: Span(Duration::from_millis(random.within(1_000..=6_000))),
@@ -289,9 +289,13 @@ impl Scenario {
         } else if single_fault.chance(5, 6) {
             scenario.make_dense(&mut SimRandom::new(seed, "dense"));
         }
+        scenario.add_independent_features(seed);
         scenario.maybe_secure(seed);
         scenario.maybe_tier(seed);
         scenario.maybe_compact(seed);
+        scenario.maybe_surround_wipe(seed);
+        scenario.maybe_defer_syncs(seed);
+        scenario.maybe_rot(seed);
         scenario.maybe_add_mistakes(seed);
         scenario.maybe_remove_faults(seed);
         scenario
@@ -404,6 +408,11 @@ fn random_workload(random: &mut SimRandom) -> Workload {
         subscribers: 0,
         sharers: 0,
         streamers: 0,
+        transactional_sharers: false,
+        inspectors: 0,
+        operators: 0,
+        producer_config: BTreeMap::new(),
+        member_config: BTreeMap::new(),
         duration: Span(Duration::from_secs(random.within(6..=20))),
         payload_bytes_max: random.pick(&[40, 300, 3000]),
         pause_max: millis(random.pick(&[10, 40, 40, 40, 100, 100, 100, 100, 100, 100, 400, 400])),

@@ -5,17 +5,21 @@
 //! generated scenario, so every failure can be saved as a file.
 
 mod aim;
+pub(crate) mod client_config;
 mod cluster;
 mod compaction;
 mod fault;
 mod fault_free;
+mod features;
 mod focus;
 mod generate;
 mod groups;
+mod guarantees;
 mod mistakes;
 mod motif;
 mod parameters;
 pub(crate) mod review;
+mod schedule;
 mod serialize;
 mod single_fault;
 mod tiering;
@@ -29,10 +33,12 @@ use std::{collections::BTreeMap, time::Duration};
 pub use ottla_faults::{FaultKind, Span, target};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::guarantees::UNCLEAN_ELECTION;
 pub use self::{
     cluster::{Cluster, Member},
     fault::{Chaos, FAULTS_STREAM, Fault},
     parameters::Parameters,
+    schedule::Period,
     trigger::{Buggify, PointName, ProtocolEvent, Trigger, WORLD_EVENTS},
     workload::{AssignorKind, Workload},
 };
@@ -51,6 +57,9 @@ pub struct Scenario {
     pub topics: Vec<Topic>,
     /// The clients, and how long they run.
     pub workload: Workload,
+    /// The nodes that run for only a part of the workload, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub schedule: BTreeMap<String, Period>,
     /// Explicitly scheduled faults.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<Fault>,
@@ -88,7 +97,7 @@ impl Topic {
     /// Whether unclean leader election is enabled, which can lose acknowledged records.
     #[must_use]
     pub fn may_lose_records(&self) -> bool {
-        let allowed = self.config.get("unclean.leader.election.enable");
+        let allowed = self.config.get(UNCLEAN_ELECTION);
         allowed.is_some_and(|value| value == "true")
     }
 
@@ -177,6 +186,9 @@ pub enum ScenarioError {
     /// A client has no topic that it can use.
     #[error("[workload] {0}")]
     Workload(&'static str),
+    /// The table with this name has an invalid entry.
+    #[error("[{0}] {1}")]
+    Table(&'static str, String),
 }
 
 impl Scenario {
@@ -200,6 +212,11 @@ impl Scenario {
             .check(&self.workload)
             .map_err(ScenarioError::Cluster)?;
         self.check_topics().map_err(ScenarioError::Workload)?;
+        self.check_schedule()
+            .map_err(|it| ScenarioError::Table("schedule", it))?;
+        self.workload
+            .check_client_settings()
+            .map_err(|(table, it)| ScenarioError::Table(table, it))?;
         let node_names = self.node_names();
         let nodes = self.fault_targets();
         for fault in &self.faults {
@@ -221,10 +238,13 @@ impl Scenario {
         }
         let chaos = self.chaos.iter().flat_map(|chaos| &chaos.kinds);
         let mut kinds = self.faults.iter().map(|fault| &fault.fault).chain(chaos);
-        // With a dynamic quorum a wipe loses no data: other nodes have replicas, and they recognize
-        // the disk as new.
-        let is_damage = |kind: &FaultKind| {
-            kind.is_damage() && !(self.cluster.dynamic_quorum && *kind == FaultKind::Wipe)
+        // In a cluster a wipe loses no data: other nodes have replicas, and the disk is recognized as
+        // new.
+        let is_redundant = self.cluster.dynamic_quorum || self.cluster.brokers > 1;
+        let is_damage = |kind: &FaultKind| match kind {
+            FaultKind::Wipe => !is_redundant,
+            FaultKind::BitRot => self.cluster.brokers < 3,
+            _ => kind.is_damage(),
         };
         match kinds.find(|kind| is_damage(kind)) {
             Some(kind) if !self.expect.damaged => Err(ScenarioError::Damage(*kind)),
@@ -325,21 +345,6 @@ impl Scenario {
         self.faults.is_empty() && self.chaos.is_none() && self.buggify.is_none() && !overrides_flush
     }
 
-    /// Whether every committed record must be on disk, and survive every fault of the scenario.
-    pub(crate) fn expects_durability(&self) -> bool {
-        let configs = self.faults.iter().map(|fault| &fault.with.config);
-        let configs = configs.chain(self.topics.iter().map(|topic| &topic.config));
-        let mut keys = configs
-            .chain([&self.cluster.config])
-            .flat_map(BTreeMap::keys);
-        let is_weakened = |key: &String| {
-            key.ends_with("flush.messages")
-                || key.ends_with("flush.interval.messages")
-                || key.starts_with("unclean.leader.election.enable")
-        };
-        !self.expect.damaged && !keys.any(is_weakened)
-    }
-
     /// The valid values of a fault's `node`.
     fn fault_targets(&self) -> Vec<String> {
         let dynamic = target::ALL.map(str::to_owned).to_vec();
@@ -377,6 +382,8 @@ impl Scenario {
                 ("subscriber", self.workload.subscribers),
                 ("sharer", self.workload.sharers),
                 ("streamer", self.workload.streamers),
+                ("inspector", self.workload.inspectors),
+                ("operator", self.workload.operators),
             ])
             .flat_map(|(kind, count)| (1..=count).map(move |number| format!("{kind}{number}")));
         let brokers = self.cluster.names().into_iter();

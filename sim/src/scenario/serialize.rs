@@ -54,11 +54,13 @@ impl Scenario {
         scenario.checked().ok()
     }
 
-    /// Drops faults whose node does not exist or that start after the workload ends.
+    /// Drops faults and periods whose node does not exist or that start after the workload ends.
     pub(super) fn drop_impossible_faults(&mut self) {
         let (nodes, end) = (self.fault_targets(), self.workload.duration);
         self.faults
             .retain(|fault| nodes.contains(&fault.node) && fault.at < end);
+        self.schedule
+            .retain(|node, it| nodes.contains(node) && it.until.unwrap_or(it.from) < end);
     }
 }
 

@@ -190,6 +190,7 @@ impl Scenario {
             "store:commit",
             "store:commit",
             "store:delete",
+            "remote:announcing",
         ]);
         if random.chance(2, 3) {
             self.add_aim(focus, event.parse().ok(), random);

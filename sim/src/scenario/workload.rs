@@ -1,6 +1,6 @@
 //! The `[workload]` table of a scenario.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use ottla_client::consumer::Assignor;
 use serde::{Deserialize, Serialize};
@@ -83,6 +83,16 @@ pub struct Workload {
     /// The number of processes in a streams group.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub streamers: u32,
+    /// Whether the sharers produce in transactions, and their group reads only committed records.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub transactional_sharers: bool,
+    /// The number of clients that check every kind of ListOffsets on every topic, and describe
+    /// groups and transactions.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub inspectors: u32,
+    /// The number of clients that start, replace and cancel reassignments, and upgrade features.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub operators: u32,
     /// The maximum age of a record's timestamp when it is produced. The key is `timestamp_lag_max`.
     #[serde(default, skip_serializing_if = "is_zero_span")]
     #[serde(rename = "timestamp_lag_max", alias = "late_max")]
@@ -99,6 +109,12 @@ pub struct Workload {
     /// The longest pause of a producer between bursts.
     #[serde(default = "default_pause")]
     pub pause_max: Span,
+    /// Settings of the producers, with Kafka's keys.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub producer_config: BTreeMap<String, String>,
+    /// Settings of the `members`, with Kafka's keys.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub member_config: BTreeMap<String, String>,
 }
 
 /// The `partition.assignment.strategy` of the group members.
@@ -156,6 +172,11 @@ impl Workload {
             subscribers: 0,
             sharers: 0,
             streamers: 0,
+            transactional_sharers: false,
+            inspectors: 0,
+            operators: 0,
+            producer_config: BTreeMap::new(),
+            member_config: BTreeMap::new(),
             assignor: AssignorKind::default(),
             instances: 0,
             late_max: Span::default(),

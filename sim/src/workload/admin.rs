@@ -418,7 +418,7 @@ impl Administrator {
         if self.plan.removes_voters && voters.chance(1, 2) {
             // Upgrade only sometimes, so that some quorums stay static.
             if self.plan.writes_voters_down && voters.chance(1, 4) {
-                let _ = self.raw.upgrade_kraft_version().await;
+                let _ = self.raw.upgrade_feature("kraft.version", 1).await;
             }
             self.remove_random_voter(voters).await;
         }

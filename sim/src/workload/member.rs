@@ -30,6 +30,7 @@ use crate::{
     event::{Contents, NodeId, Recorder, TopicPartition, WorkloadEvent},
     io::SimIo,
     random::SimRandom,
+    scenario::client_config::{ClientSettings, configure_member},
 };
 
 /// The members' `session.timeout.ms`: the coordinator removes a member that sends no heartbeat for
@@ -103,12 +104,31 @@ pub async fn run(
     recorder: Recorder,
     plan: MemberPlan,
     progress: GroupProgress,
+    random: SimRandom,
+    signals: Signals,
+) {
+    run_with(
+        io,
+        recorder,
+        (plan, ClientSettings::new()),
+        progress,
+        random,
+        signals,
+    )
+    .await;
+}
+
+pub(crate) async fn run_with(
+    io: SimIo,
+    recorder: Recorder,
+    (plan, settings): (MemberPlan, ClientSettings),
+    progress: GroupProgress,
     mut random: SimRandom,
     signals: Signals,
 ) {
     let mut number = plan.number;
     while !*signals.stop.borrow() {
-        let config = ConsumerConfig {
+        let mut config = ConsumerConfig {
             client: short_timeouts("member"),
             group_id: Some((&*plan.group).into()),
             group_instance_id: plan.instance.as_deref().map(Into::into),
@@ -122,14 +142,17 @@ pub async fn run(
             auto_offset_reset: AutoOffsetReset::Earliest,
             ..ConsumerConfig::default()
         };
-        let consumer = Consumer::new(io.clone(), [&plan.bootstrap], config);
-        let Ok(consumer) = consumer else {
-            let node = io.process().node();
-            recorder.work(
-                node,
-                WorkloadEvent::Stuck("cannot create the consumer".to_owned()),
-            );
-            return;
+        let built = configure_member(&mut config, &settings).and_then(|()| {
+            Consumer::new(io.clone(), [&plan.bootstrap], config).map_err(|it| it.to_string())
+        });
+        let consumer = match built {
+            Ok(consumer) => consumer,
+            Err(error) => {
+                return recorder.work(
+                    io.process().node(),
+                    WorkloadEvent::Stuck(format!("cannot create the consumer: {error}")),
+                );
+            }
         };
         if let Some(instance) = plan.instance.clone() {
             let consumer = number;
@@ -215,8 +238,12 @@ impl Membership {
             if random.chance(1, 20) {
                 self.resend_old_commit().await;
             }
-            if random.chance(1, 3) {
-                self.commit().await;
+            if random.chance(1, 3) && !self.commit().await && is_stabilizing {
+                // No further records may come, so repeat the commit.
+                lock(&self.events.state)
+                    .positions
+                    .values_mut()
+                    .for_each(|it| it.1 = -1);
             }
             if random.chance(1, 300) && !is_stabilizing {
                 // Stall, sometimes for long enough to be removed from the group.
@@ -265,10 +292,11 @@ impl Membership {
         }
     }
 
-    async fn commit(&mut self) {
+    /// Returns false if the commit failed.
+    async fn commit(&mut self) -> bool {
         let sent = self.events.commits(None);
         if sent.is_empty() {
-            return;
+            return true;
         }
         let offsets = sent
             .iter()
@@ -278,7 +306,7 @@ impl Membership {
         let is_committed = outcome.is_ok();
         self.events.committed(&sent, outcome);
         let (true, Some(member)) = (is_committed, member) else {
-            return;
+            return is_committed;
         };
         let (partition, _, offset) = &sent[0];
         let commit = OldCommit {
@@ -305,6 +333,7 @@ impl Membership {
                 offset: older.offset,
             });
         }
+        true
     }
 }
 

@@ -44,7 +44,7 @@ impl ModelClient {
             .violation(self.io.process().node(), invariant, detail);
     }
 
-    /// Reports the error of `check`, unless the run may lose committed records.
+    /// Reports the error of `check`, unless the partition may have lost records.
     pub(super) fn check(
         &self,
         invariant: &'static str,

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use ottla_client::{
     ClientConfig,
-    producer::{Acks, Delivery, Producer, ProducerBuilder, Record},
+    producer::{Acks, Delivery, Producer, ProducerBuilder, ProducerConfig, Record},
 };
 use ottla_io::{Clock, Spawn};
 use ottla_wire::records::Compression;
@@ -18,6 +18,7 @@ use crate::{
     event::{DeliveryGuarantee, NodeId, RecordId, Recorder, TopicPartition, WorkloadEvent},
     io::SimIo,
     random::SimRandom,
+    scenario::client_config::{ClientSettings, configure_producer},
 };
 
 /// The maximum number of bursts in flight.
@@ -70,11 +71,21 @@ pub async fn produce(
     io: SimIo,
     recorder: Recorder,
     plan: ProducerPlan,
+    random: SimRandom,
+    stop: watch::Receiver<bool>,
+) {
+    produce_with(io, recorder, (plan, ClientSettings::new()), random, stop).await;
+}
+
+pub(crate) async fn produce_with(
+    io: SimIo,
+    recorder: Recorder,
+    (plan, settings): (ProducerPlan, ClientSettings),
     mut random: SimRandom,
     stop: watch::Receiver<bool>,
 ) {
     let node = io.process().node();
-    let Some(producer) = create_producer(&io, &recorder, &plan, &mut random) else {
+    let Some(producer) = create_producer(&io, &recorder, (&plan, &settings), &mut random) else {
         return;
     };
     let mut sequences = vec![0; plan.partitions.len()];
@@ -122,7 +133,7 @@ pub async fn produce(
 fn create_producer(
     io: &SimIo,
     recorder: &Recorder,
-    plan: &ProducerPlan,
+    (plan, settings): (&ProducerPlan, &ClientSettings),
     random: &mut SimRandom,
 ) -> Option<Producer<SimIo>> {
     let promise = plan.promise;
@@ -131,26 +142,36 @@ fn create_producer(
         DeliveryGuarantee::Written => Acks::Leader,
         DeliveryGuarantee::Nothing => Acks::None,
     };
-    let builder = builder(io, &plan.bootstrap)
-        .compression(random.pick(&[
-            Compression::None,
-            Compression::None,
-            Compression::Lz4,
-            Compression::Zstd,
-            Compression::Gzip,
-            Compression::Snappy,
-        ]))
-        .linger(Duration::from_millis(random.pick(&[0, 5, 30])))
-        .acks(acks)
-        .idempotent(promise == DeliveryGuarantee::Once);
-    let node = io.process().node();
-    let Ok(producer) = builder.build() else {
-        recorder.work(
-            node,
-            WorkloadEvent::Stuck("cannot create the producer".to_owned()),
-        );
-        return None;
+    let codecs = [
+        Compression::None,
+        Compression::None,
+        Compression::Lz4,
+        Compression::Zstd,
+        Compression::Gzip,
+        Compression::Snappy,
+    ];
+    let mut config = ProducerConfig {
+        compression: random.pick(&codecs),
+        linger: Duration::from_millis(random.pick(&[0, 5, 30])),
+        acks,
+        idempotent: promise == DeliveryGuarantee::Once,
+        ..config()
     };
+    let node = io.process().node();
+    let built = configure_producer(&mut config, settings).and_then(|()| {
+        builder(io, &plan.bootstrap)
+            .config(config)
+            .build()
+            .map_err(|it| it.to_string())
+    });
+    let producer = built
+        .map_err(|error| {
+            recorder.work(
+                node,
+                WorkloadEvent::Stuck(format!("cannot create the producer: {error}")),
+            )
+        })
+        .ok()?;
     let producer_number = plan.number;
     recorder.work(
         node,
@@ -163,10 +184,16 @@ fn create_producer(
 }
 
 fn builder(io: &SimIo, bootstrap: &str) -> ProducerBuilder<SimIo> {
-    Producer::builder(io.clone(), [bootstrap])
-        .client(short_timeouts("producer"))
-        .delivery_timeout(Duration::from_secs(150))
-        .max_block(Duration::from_secs(150))
+    Producer::builder(io.clone(), [bootstrap]).config(config())
+}
+
+fn config() -> ProducerConfig {
+    ProducerConfig {
+        client: short_timeouts("producer"),
+        delivery_timeout: Duration::from_secs(150),
+        max_block: Duration::from_secs(150),
+        ..ProducerConfig::default()
+    }
 }
 
 /// Produces a few records idempotently, and waits until each is acknowledged or fails.
@@ -197,6 +224,39 @@ pub async fn burst(
     }
     await_deliveries(recorder, node, deliveries).await;
     producer.close().await;
+}
+
+/// Produces one record without filler to each partition. Returns each offset or error.
+pub(crate) async fn write_one_each(
+    io: &SimIo,
+    recorder: &Recorder,
+    bootstrap: &str,
+    producer: u32,
+    partitions: &[TopicPartition],
+) -> Vec<Result<i64, String>> {
+    let record = RecordId {
+        producer,
+        sequence: 0,
+    };
+    let producer = &builder(io, bootstrap)
+        .build()
+        .expect("the configuration is valid");
+    let writes = partitions.iter().cloned().map(|partition| async move {
+        let sent = producer
+            .send(prepare_record(io, recorder, record, &partition, 0, 0))
+            .await;
+        let offset = sent.map_err(|error| error.to_string())?.offset;
+        recorder.work(
+            io.process().node(),
+            WorkloadEvent::Acknowledged {
+                record,
+                partition,
+                offset: (offset >= 0).then_some(offset),
+            },
+        );
+        Ok(offset)
+    });
+    futures_util::future::join_all(writes).await
 }
 
 /// Builds a record and logs a `Sent` event for it.

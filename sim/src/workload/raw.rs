@@ -135,7 +135,7 @@ pub struct Page {
 
 impl Page {
     /// An empty page for a fetch at `offset`.
-    pub(super) fn at(offset: i64) -> Self {
+    pub(crate) fn at(offset: i64) -> Self {
         Self {
             records: Vec::new(),
             next_offset: offset,
@@ -177,6 +177,11 @@ impl RawClient {
             leaders: BTreeMap::new(),
             correlation: 0,
         }
+    }
+
+    /// The id of the broker that gets the next request, if the client knows all brokers.
+    pub(super) fn current_broker(&self) -> i32 {
+        self.current as i32 + 1
     }
 
     pub(super) fn has_one_broker(&self) -> bool {
@@ -309,12 +314,15 @@ impl RawClient {
         check(self.call(&request, 0).await?.error_code)
     }
 
-    /// Upgrades `kraft.version` to 1, which moves the voter set from the configuration into the
-    /// metadata log.
-    pub(super) async fn upgrade_kraft_version(&mut self) -> Result<(), RawError> {
+    /// Raises a finalized feature level.
+    pub(super) async fn upgrade_feature(
+        &mut self,
+        name: &'static str,
+        level: i16,
+    ) -> Result<(), RawError> {
         let update = FeatureUpdateKey {
-            feature: Str::from_static("kraft.version"),
-            max_version_level: 1,
+            feature: Str::from_static(name),
+            max_version_level: level,
             upgrade_type: 1,
             ..FeatureUpdateKey::default()
         };
@@ -469,7 +477,7 @@ impl RawClient {
         result.map_err(RawError::Unanswered)
     }
 
-    fn next_broker(&mut self) {
+    pub(super) fn next_broker(&mut self) {
         self.brokers[self.current].stream = None;
         self.current = (self.current + 1) % self.brokers.len();
     }
@@ -603,7 +611,7 @@ pub(super) fn missing_partition() -> RawError {
 
 /// Decodes the records from the page's offset on, and stops at a batch with an invalid CRC. A batch
 /// with a valid CRC that cannot be decoded counts as one corrupt record.
-pub(super) fn read(bytes: Bytes, partition: &TopicPartition, page: &mut Page) {
+pub(crate) fn read(bytes: Bytes, partition: &TopicPartition, page: &mut Page) {
     let from = page.next_offset;
     for batch in batches(bytes) {
         // The size limit may have truncated the last batch.

@@ -22,7 +22,9 @@ use super::{
     raw::{self, EARLIEST, Page, RawClient, RawError},
 };
 use crate::{
+    comparisons,
     event::{Recorder, TopicPartition, WorkloadEvent},
+    ground_truth,
     io::SimIo,
     random::SimRandom,
 };
@@ -113,7 +115,8 @@ impl SessionConsumer {
         }
         let wait = Duration::from_millis(random.pick(&[0, 20, 500]));
         let request = self.request(wait);
-        let records_offsets = random.chance(1, 2);
+        // In a cluster, other clients may have seen a later leader.
+        let records_offsets = random.chance(1, 2) && self.raw.has_one_broker();
         // Occasionally disconnect before the response, which loses it.
         let disconnects = random.chance(1, 25);
         if records_offsets {
@@ -127,6 +130,7 @@ impl SessionConsumer {
                 "disconnected before the response".to_owned(),
             ));
         }
+        let before = self.offsets_of_broker();
         let response = self.raw.fetch_in_session(&request).await?;
         self.changed.clear();
         self.to_forget.clear();
@@ -136,13 +140,67 @@ impl SessionConsumer {
             (id, epoch) => (id, epoch.checked_add(1).unwrap_or(1)),
         };
         self.on_response(&response)?;
+        self.check_freshness(&before);
         if records_offsets {
             self.record_known_offsets();
         }
         if self.session.0 == 0 {
             self.changed.extend(self.positions.keys().cloned());
         }
+        if !self.raw.has_one_broker() {
+            // A partition with an error makes each fetch return at once.
+            self.io.sleep(random.micros(20_000..=200_000)).await;
+            if random.chance(
+                1,
+                if self.known.len() < self.positions.len() {
+                    5
+                } else {
+                    30
+                },
+            ) {
+                self.raw.next_broker();
+                self.forget_session();
+            }
+        }
         Ok(())
+    }
+
+    /// The leader epoch and the high watermark of each replica on the session's broker.
+    fn offsets_of_broker(&self) -> BTreeMap<TopicPartition, (i32, i64)> {
+        let of = |partition: &TopicPartition| {
+            let offsets = ground_truth::with(|it| {
+                it.offsets_on(
+                    self.raw.current_broker(),
+                    partition.name(),
+                    partition.partition,
+                )
+            })??;
+            Some((
+                partition.clone(),
+                (offsets.leader_epoch, offsets.high_watermark),
+            ))
+        };
+        self.positions.keys().filter_map(of).collect()
+    }
+
+    /// After a response, the consumer knows at least what its broker knew at the request.
+    fn check_freshness(&self, before: &BTreeMap<TopicPartition, (i32, i64)>) {
+        const STALE: &str = "stale_fetch_session";
+        for (partition, after) in self.offsets_of_broker() {
+            if let (Some((known, _)), Some(&(epoch, actual))) =
+                (self.known.get(&partition), before.get(&partition))
+                && epoch == after.0
+            {
+                comparisons::count(STALE);
+                if *known < actual.min(after.1) {
+                    let detail = format!(
+                        "a fetch session has high watermark {known} for {partition}; broker {} had {actual} at the request",
+                        self.raw.current_broker()
+                    );
+                    self.recorder.violation(self.node, STALE, detail);
+                }
+            }
+        }
     }
 
     fn position(&mut self, partition: TopicPartition, offset: i64) {
@@ -271,6 +329,11 @@ impl SessionConsumer {
                     }
                     Err(RawError::Answered(ErrorCode::OffsetOutOfRange)) => {
                         self.positions.remove(&partition);
+                        self.known.remove(&partition);
+                        continue;
+                    }
+                    // The partition stays in the session, and may move to this broker.
+                    Err(_) if !self.raw.has_one_broker() => {
                         self.known.remove(&partition);
                         continue;
                     }

@@ -24,6 +24,7 @@ mod load;
 mod member;
 mod migration;
 mod offsets;
+pub(crate) mod probe;
 mod reconcile;
 mod records;
 mod request;

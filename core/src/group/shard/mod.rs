@@ -104,7 +104,9 @@ impl GroupShard {
         if due.is_some_and(|at| now.monotonic.since(at) > GROUP_PAUSE_THRESHOLD) {
             self.renew_sessions(now, out);
         }
+        let membership = self.sample_membership(&input);
         self.handle(now, input, topics, out);
+        self.report_membership(membership);
         if let Some(sampled) = sampled {
             super::probe::MACHINE.report(sampled, self.abstract_state());
         }

@@ -23,6 +23,7 @@ use super::{Progress, key_map::KeyMap, output::Output};
 use crate::{
     batch::{BatchHeader, EndTxnMarker, compact},
     log::{Log, index::txn::AbortedTxn},
+    marks,
     time::Timestamp,
 };
 
@@ -199,6 +200,9 @@ impl Filter {
         let (is_expired, mut scratch) =
             (self.is_expired(header), core::mem::take(&mut self.scratch));
         let mut records = compact::decode(header, bytes, codecs, &mut scratch)?;
+        if crate::probe::ENABLED && is_expired && records.iter().any(|it| it.is_tombstone) {
+            marks::TOMBSTONE_REMOVED.reach();
+        }
         records.retain(|record| match (numbers.next(), record.key) {
             _ if record.offset >= self.map_end => true,
             (Some(number), Some(_)) if record.offset >= self.first_dirty => {
@@ -254,6 +258,7 @@ impl Filter {
                 .into_iter()
                 .for_each(|it| output.push_aborted(it));
         } else if batches.is_none() && self.is_expired(header) {
+            marks::MARKER_REMOVED.reach();
             output.skip(*header);
         } else {
             let horizon = self.new_horizon(header, batches.is_some());

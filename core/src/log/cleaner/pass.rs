@@ -18,6 +18,7 @@ use crate::{
         read::Damage,
         scan::{Scan, Scanned},
     },
+    marks,
     time::Timestamp,
 };
 
@@ -257,6 +258,7 @@ impl Pass {
                         .map(&header, &bytes, codecs)
                         .map_err(at(&header))?
                     {
+                        marks::CLEANER_MAP_FULL.reach();
                         self.sources
                             .retain(|source| source.base < self.filter.map_end);
                         break;
@@ -275,6 +277,7 @@ impl Pass {
     ) -> Result<Option<PassStep>, Uncleanable> {
         let Some(&source) = self.sources.get(self.at) else {
             self.result.progress = self.filter.progress(self.end());
+            marks::CLEANER_PASS_COMPLETED.reach();
             self.result.key_map_bytes = self.filter.map_bytes();
             return Ok(Some(PassStep::Done(self.result)));
         };

@@ -9,10 +9,13 @@ use alloc::{
 use bytes::Bytes;
 
 use super::Listed;
-use crate::log::{
-    Effect, FileName, FileSuffix,
-    read::Damaged,
-    scan::{Request, Scan, Scanned},
+use crate::{
+    log::{
+        Effect, FileName, FileSuffix,
+        read::Damaged,
+        scan::{Request, Scan, Scanned},
+    },
+    marks,
 };
 
 /// A partition directory's files and their lengths.
@@ -141,6 +144,7 @@ impl Directory {
 
     /// Marks the segments in this offset range as replaced by the `.swap` files.
     pub(super) fn replace_span(&mut self, (from, upto): (i64, i64)) {
+        marks::SWAP_RECOVERED.reach();
         // A replay from an earlier snapshot could wait for a marker that is now gone.
         let is_replaced = |file: &FileName| match file {
             FileName::ProducerSnapshot(offset) => *offset < upto,

@@ -30,7 +30,10 @@ use super::{
     claim::{Access, Intent},
     ledger::Ledger,
 };
-use crate::time::{Duration, Instant};
+use crate::{
+    marks,
+    time::{Duration, Instant},
+};
 
 /// The request timeouts for which a deleted topic's directory must stay empty before the ledger
 /// forgets it, because an upload may still be in flight.
@@ -136,6 +139,7 @@ impl DeletedTopics {
             (Some((topic, Running::List { started })), Outcome::Listed(names)) => {
                 if !names.is_empty() {
                     self.empty_since.remove(&topic);
+                    marks::REMOTE_TOPIC_SWEPT.reach();
                     return Some((topic, Action::Delete(names)));
                 }
                 let quiet = started.since(*self.empty_since.entry(topic).or_insert(started));

@@ -1,5 +1,7 @@
 //! The leader's state machine for one partition: uploads, commits, retention and cleanup.
 
+pub(crate) mod probe;
+
 use alloc::{boxed::Box, collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 
 use super::{
@@ -209,7 +211,9 @@ impl RemoteLogManager {
             if cfg!(debug_assertions) {
                 self.assert_invariants();
             }
-            match self.advance(now, local) {
+            match probe::MACHINE.observe((self, "NextAction"), probe::state, |it| {
+                it.advance(now, local)
+            }) {
                 Some(Action::Record(_)) if !self.has_ledger => {
                     self.step(now.monotonic, Input::Recorded)
                 }
@@ -302,6 +306,12 @@ impl RemoteLogManager {
 
     /// Handles the result of the last action.
     pub fn step(&mut self, now: Instant, input: Input) {
+        probe::MACHINE.observe((self, probe::kind(&input)), probe::state, |it| {
+            it.handle(now, input)
+        });
+    }
+
+    fn handle(&mut self, now: Instant, input: Input) {
         match (core::mem::replace(&mut self.state, State::Unloaded), input) {
             (state, Input::Uploaded(segments)) => {
                 (self.state, self.is_uploading) = (state, false);

@@ -36,7 +36,7 @@ mod inspect;
 #[doc(hidden)]
 pub mod ledger;
 mod lineage;
-mod manager;
+pub(crate) mod manager;
 mod manifest;
 pub mod names;
 mod object;

@@ -631,6 +631,12 @@ impl<I: Io> PartitionHandle<I> {
         self.hosted.state().partition()?.maximal_isr()
     }
 
+    /// The log's producer state in any role, for the simulator's checks.
+    #[doc(hidden)]
+    pub fn local_producers(&self) -> Option<ottla_core::log::Producers> {
+        Some(self.hosted.state().partition()?.log().producers().clone())
+    }
+
     /// See [`Partition::needs_snapshot`].
     pub(crate) fn needs_snapshot(&self, offset: i64, last_fetched_epoch: Option<i32>) -> bool {
         let state = self.hosted.state();

@@ -387,6 +387,7 @@ impl ReplicaState {
             replica::Output::PauseRejected => self.pause_request = None,
         };
         self.replica.step(now, input, &mut perform);
+        ottla_core::probe::replica_stepped(&self.name.topic, self.name.partition);
         if is_disk_progress && let Some(partition) = self.replica.partition() {
             self.meter.on_disk_progress(now.monotonic, partition);
         }

@@ -224,6 +224,7 @@ impl DirectoryJournal {
                 self.frame_due.notified().await;
                 continue;
             };
+            crate::buggify::pause!(io, LATE_JOURNAL_FRAME);
             if file.is_none() {
                 let path = self.dir.join(META_PROPERTIES);
                 properties = io.disk().open(&path, OpenMode::ReadWrite).await.ok();

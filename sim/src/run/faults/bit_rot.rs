@@ -1,12 +1,63 @@
 //! Bit rot: bits flip in data that is already durable.
 
+use std::path::Path;
+
 use super::Harness;
-use crate::{effects, scenario::Fault};
+use crate::{effects, ground_truth, scenario::Fault};
 
 /// Log segments by default, because consumers would see their corruption.
 const FILES: &str = ".log";
 
 impl Harness {
+    /// Flips a bit in a committed record that other replicas hold, which excuses no loss. After the
+    /// fault's duration, the operator stops the broker and removes the replica, as the manual says.
+    pub(super) async fn rot_one_replica(&self, fault: &Fault) {
+        let (server, clock) = (self.server(&fault.node), self.world().clock());
+        let (node, mut random) = (
+            server.node(),
+            self.world().random(&format!("bit rot at {}", clock.now())),
+        );
+        let mut replicas =
+            ground_truth::with(|it| it.redundant_replicas(node.id())).unwrap_or_default();
+        replicas.retain(|(dir, _)| {
+            fault
+                .with
+                .files
+                .as_ref()
+                .is_none_or(|it| format!("{dir}/{FILES}").contains(it))
+        });
+        let Some((dir, end)) = replicas.get(random.index(replicas.len().max(1))) else {
+            return;
+        };
+        let flipped = Vec::from_iter(
+            (0..fault.with.bits.unwrap_or(1)).filter_map(|_| node.disk().rot_record(dir, *end)),
+        );
+        if flipped.is_empty() {
+            return;
+        }
+        self.record_fault(fault, &format!("of {dir} at offsets {flipped:?}"));
+        effects::add("bit", flipped.len() as u64);
+        ground_truth::with(|it| it.set_rotten(node.id(), dir, true));
+        clock.sleep(fault.lasts.0).await;
+        let _up = server.lifecycle_lock().lock().await;
+        self.stop_server(server).await;
+        // A copy in another log directory has the same bits.
+        let is_copy =
+            |path: &str| path.ends_with(&format!("/{dir}")) || path.contains(&format!("/{dir}."));
+        for (path, _) in node
+            .disk()
+            .paths()
+            .iter()
+            .filter(|(path, is_dir)| *is_dir && is_copy(path))
+        {
+            node.disk()
+                .remove(Path::new(path), true)
+                .expect("the directory exists");
+        }
+        ground_truth::with(|it| it.set_rotten(node.id(), dir, false));
+        server.start();
+    }
+
     pub(super) fn rot(&self, fault: &Fault) {
         let files = fault.with.files.as_deref().unwrap_or(FILES);
         let flipped = self

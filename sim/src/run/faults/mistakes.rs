@@ -173,7 +173,7 @@ impl Harness {
         let (clock, target) = (self.world().clock(), self.server(&fault.node).node().id());
         let mut random = self.world().random(&format!("mistake at {}", clock.now()));
         let (mut down, head_start) = (Vec::new(), random.chance(1, 2));
-        for server in self.servers() {
+        for server in self.started_servers() {
             if fault.with.all_nodes || server.node().id() == target {
                 let mut downtime = random.micros(0..=fault.lasts.0.as_micros() as u64);
                 if server.node().id() != target && head_start {

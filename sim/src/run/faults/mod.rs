@@ -58,6 +58,7 @@ impl Harness {
             K::Reconfigure => self.reconfigure(&fault).await,
             K::Reset => self.reset(&fault),
             K::HalfOpen => self.half_open(&fault),
+            K::BitRot if !self.expects_damage() => self.rot_one_replica(&fault).await,
             K::BitRot => self.rot(&fault),
             K::MisdirectedWrite => self.misdirect(&fault),
             K::ClockJump => self.jump(&fault),
@@ -143,7 +144,7 @@ impl Harness {
 
     /// Notifies the checkers that acknowledged data may be lost.
     pub(super) fn record_possible_loss(&self, what: String) {
-        ground_truth::with(|ground_truth| ground_truth.allow_loss());
+        ground_truth::with(|ground_truth| ground_truth.losses().is_damaged = true);
         let node = self.servers()[0].node().id();
         self.world()
             .recorder()

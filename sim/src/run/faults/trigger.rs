@@ -8,7 +8,7 @@ use crate::{
     event::{EventKind, NodeId},
     ground_truth,
     probes::{self, Occurrence},
-    scenario::{Fault, Trigger, target},
+    scenario::{Fault, FaultKind, Trigger, target},
 };
 
 impl Harness {
@@ -32,12 +32,20 @@ impl Harness {
             async move {
                 let node = self.node(&fault.node).id();
                 probes::emit(node, "fault", "started");
+                let delays = may_delay_messages(fault.fault);
+                if delays {
+                    probes::disturbances(|it| it.begin_delay());
+                }
                 self.inject_fault(fault).await;
+                if delays {
+                    probes::disturbances(|it| it.end_delay(self.world().clock().now()));
+                }
                 probes::emit(node, "fault", "ended");
             }
         };
         let mut nodes = self.targets(&fault.node, occurrence);
         nodes.retain(|node| self.is_broker(node) || !fault.fault.is_broker_only());
+        nodes.retain(|node| !self.unstarted().contains(node));
         if nodes.is_empty() {
             effects::skip(Skipped::NoTarget);
         }
@@ -99,4 +107,20 @@ impl Harness {
             .map(|server| server.node().name().to_string());
         names.filter(|name| name != node).collect()
     }
+}
+
+/// Faults of disks, stores and wall clocks delay only the requests that use those.
+fn may_delay_messages(kind: FaultKind) -> bool {
+    use FaultKind as K;
+    let is_of_disk = matches!(
+        kind,
+        K::SlowDisk
+            | K::StallDisk
+            | K::LateReads
+            | K::DiskFull
+            | K::ReadErrors
+            | K::WriteErrors
+            | K::SyncErrors
+    );
+    !is_of_disk && !kind.is_clock_fault() && !K::OF_STORE.contains(&kind)
 }

@@ -8,9 +8,11 @@ use tokio::sync::watch;
 use super::{Harness, MEMBERS};
 use crate::{
     event::{EventKind, NodeId, WorkloadEvent},
+    ground_truth,
     net::Link,
     run::{application::DRAIN_TIME, clients::Role, final_read::ReadPass},
     server::Server,
+    settings::QUEUE,
     workload::member::{self, GroupProgress},
 };
 
@@ -29,6 +31,8 @@ pub(in crate::run) struct StopSignals {
     pub(in crate::run) admins: watch::Sender<bool>,
     /// For all other clients except consumers.
     pub(in crate::run) writers: watch::Sender<bool>,
+    /// Sent when every input has its output.
+    pub(in crate::run) copiers: watch::Sender<bool>,
     /// For clients that consume to the end of the logs.
     pub(in crate::run) readers: watch::Sender<bool>,
 }
@@ -39,6 +43,7 @@ impl Harness {
         if !self.wait_until_ready().await {
             return;
         }
+        self.stops().copiers.send_replace(true);
         self.stops().writers.send_replace(true);
         self.world().clock().sleep(DRAIN_TIME).await;
         self.stops().readers.send_replace(true);
@@ -69,33 +74,25 @@ impl Harness {
         }
         self.check_groups().await;
         self.stops().writers.send_replace(true);
-        let produced = self.all_done(|role| !role.reads_to_the_end());
+        let produced = self.all_done(|role| !role.reads_to_the_end() && role != Role::Copier);
         if !self.with_timeout(within, produced).await {
             self.report_stuck(format!(
                 "a producer or other non-consumer client has not finished {within:?} after the faults ended"
             ));
         }
-        // Give consumers time to read the last records. The group gets until it has read
-        // everything.
-        self.world().clock().sleep(Duration::from_secs(3)).await;
+        self.check_logs_are_synced().await;
+        self.write_to_model_partitions(|_| true).await;
+        if self.workload().copiers > 0 {
+            self.wait_for_transactions(true).await;
+        }
+        self.stops().copiers.send_replace(true);
         if self.inner.scenario.workload.members > 0 && !self.wait_for_group_to_catch_up().await {
             self.report_stuck(format!(
                 "group {MEMBERS} has unread records and made no progress for {GROUP_PROGRESS_TIMEOUT:?}"
             ));
         }
-        if self.inner.scenario.workload.members > 0 && !self.expects_damage() {
-            if self.inner.scenario.expect.idle_checks {
-                self.check_group_stays_stable().await;
-                self.record_idle_retention().await;
-                self.probe_fetch_wakeup().await;
-                self.probe_config_change().await;
-            }
-            self.write_to_every_partition().await;
-            if !self.wait_for_group_to_catch_up().await {
-                self.report_stuck(format!(
-                    "group {MEMBERS} did not read the records produced after it became stable"
-                ));
-            }
+        if !self.expects_damage() {
+            self.check_idle_cluster().await;
         }
         self.wait_for_session_consumers(within).await;
         self.stops().readers.send_replace(true);
@@ -107,7 +104,7 @@ impl Harness {
         }
         self.wait_for_reassignments().await;
         self.wait_for_idle_network().await;
-        self.check_transactions().await;
+        self.check_transactions(1).await;
         self.wait_for_compaction().await;
         self.wait_for_tiering().await;
         self.check_rack_locality();
@@ -117,6 +114,42 @@ impl Harness {
             recorder.work(NodeId::WORLD, WorkloadEvent::UnsyncedLost);
         }
         self.read_with_timeout(ReadPass::Final).await
+    }
+
+    /// The liveness checks that follow the workload's last write.
+    async fn check_idle_cluster(&self) {
+        let has_group = self.workload().members > 0;
+        if has_group && self.scenario().expect.idle_checks {
+            self.check_group_stays_stable().await;
+            self.record_idle_retention().await;
+        }
+        // A leader change would delay the probes.
+        self.wait_for_reassignments().await;
+        if !self.partitions().is_empty() && self.partitions() == self.unkeyed_partitions() {
+            self.probe_fetch_wakeup().await;
+            self.probe_config_change().await;
+        }
+        let written = self.write_to_every_partition().await;
+        if has_group && !self.wait_for_group_to_catch_up().await {
+            self.report_stuck(format!(
+                "group {MEMBERS} did not read the records produced after it became stable"
+            ));
+        } else if has_group {
+            self.wait_for_commits(&written).await;
+        }
+    }
+
+    /// Starts the members of the consumer, share and streams groups again, with new records. Their
+    /// coordinators have only their logs to continue from.
+    async fn check_reloaded_groups(&self) {
+        self.write_to_model_partitions(|topic| topic == QUEUE).await;
+        self.stops().writers.send_replace(false);
+        let clients = self.inner.clients.values();
+        clients
+            .filter(|it| matches!(it.role, Role::Subscriber | Role::Sharer | Role::Streamer))
+            .for_each(|it| self.start_client(it));
+        self.check_groups().await;
+        self.stops().writers.send_replace(true);
     }
 
     /// Checks the share of bytes that group members fetched from their own rack (KIP-392), if the
@@ -185,7 +218,13 @@ impl Harness {
         for server in self.servers() {
             guards.push(server.lifecycle_lock().lock().await);
         }
-        let mode = random.index(3);
+        ground_truth::with(|it| it.losses().has_converged = true);
+        // With Kafka's flush policy, only a shutdown makes the records durable.
+        let is_deferred = self
+            .all_partitions()
+            .iter()
+            .any(|it| self.scenario().defers_syncs(it.name()));
+        let mode = if is_deferred { 1 } else { random.index(3) };
         for server in self.servers() {
             match mode {
                 0 => server.kill(),
@@ -198,6 +237,8 @@ impl Harness {
         self.servers().iter().for_each(Server::start);
         if self.wait_until_ready().await {
             self.read_with_timeout(ReadPass::AfterPowerLoss).await;
+            self.check_transactions(2).await;
+            self.check_reloaded_groups().await;
             self.check_no_orphaned_dirs().await;
         }
         drop(guards);
@@ -249,7 +290,9 @@ impl Harness {
     /// it missed.
     async fn check_group_stays_stable(&self) {
         let clock = self.world().clock();
-        clock.sleep(GROUP_STABILIZE_TIME).await;
+        clock
+            .sleep(GROUP_STABILIZE_TIME + self.workload().extra_rebalance_time())
+            .await;
         self.record_quiet_period(true);
         // A stream's label determines its values, so labels must not change.
         if self.is_single_node() && self.world().random("a broker stands still").chance(1, 2) {
@@ -269,8 +312,11 @@ impl Harness {
 
     /// Returns false if the group stops making progress before it has read all records.
     async fn wait_for_group_to_catch_up(&self) -> bool {
-        self.wait_while_progressing(self.progress(), GROUP_PROGRESS_TIMEOUT)
-            .await
+        self.wait_while_progressing(
+            self.progress(),
+            GROUP_PROGRESS_TIMEOUT + self.workload().extra_rebalance_time(),
+        )
+        .await
     }
 
     /// Returns false if there is no progress for `timeout`. The total time is not limited, because

@@ -3,7 +3,7 @@
 mod final_phases;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     future::Future,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -17,7 +17,7 @@ use super::{application::Main, clients::Client, faults::Conditions};
 use crate::{
     effects,
     event::{EventKind, NodeId, TopicPartition, WorkloadEvent},
-    ground_truth::GroundTruth,
+    ground_truth::{Finding, GroundTruth},
     net::Link,
     probes,
     scenario::{FAULTS_STREAM, Fault, Scenario, Span, Topic, Workload},
@@ -49,6 +49,7 @@ struct Inner {
     stops: StopSignals,
     progress: GroupProgress,
     own_topics: OwnTopics,
+    unstarted: Mutex<BTreeSet<String>>,
     /// The log start offset that the final read found for each partition.
     starts: Mutex<BTreeMap<TopicPartition, i64>>,
 }
@@ -71,6 +72,7 @@ impl Harness {
         }
         let checker_node = world.add_node("judge", 0);
         let inner = Inner {
+            unstarted: Mutex::new(scenario.schedule.keys().cloned().collect()),
             world,
             scenario,
             servers,
@@ -122,6 +124,21 @@ impl Harness {
         self.servers().len() == 1
     }
 
+    pub(super) fn client(&self, name: &str) -> Option<&Client> {
+        self.inner.clients.get(name)
+    }
+
+    /// The nodes whose time in the schedule has not come.
+    pub(super) fn unstarted(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        ottla_io::lock(&self.inner.unstarted)
+    }
+
+    pub(super) fn started_servers(&self) -> impl Iterator<Item = &Server> {
+        self.servers()
+            .iter()
+            .filter(|it| !self.unstarted().contains(&**it.node().name()))
+    }
+
     pub(super) fn conditions(&self) -> &Conditions {
         &self.inner.conditions
     }
@@ -167,8 +184,7 @@ impl Harness {
     pub(super) async fn run(&self) {
         let world = self.world();
         let nodes = self.servers().iter().map(|server| server.node().clone());
-        let ground_truth =
-            GroundTruth::new(world.recorder().clone(), nodes.collect(), self.scenario());
+        let ground_truth = GroundTruth::new(world, nodes.collect(), self.scenario());
         let network = world.network().clone();
         probes::start(
             world.recorder(),
@@ -176,10 +192,18 @@ impl Harness {
             world.random("probes"),
             ground_truth,
         );
-        self.servers().iter().for_each(Server::start);
+        if self.scenario().cluster.upgraded {
+            self.begin_upgrade().await;
+        }
+        self.started_servers().for_each(Server::start);
         let watcher = madsim::task::spawn(self.clone().restart_failed_servers());
         if self.wait_until_ready().await && self.create_topics().await {
-            for client in self.inner.clients.values() {
+            for (_, client) in self
+                .inner
+                .clients
+                .iter()
+                .filter(|it| !self.unstarted().contains(it.0))
+            {
                 self.start_client(client);
             }
             self.run_fault_phase().await;
@@ -199,6 +223,11 @@ impl Harness {
 
     pub(super) fn workload(&self) -> &Workload {
         &self.inner.scenario.workload
+    }
+
+    /// Whether there are no faults, and no operator moves the coordinators and leaders.
+    pub(super) fn is_undisturbed(&self) -> bool {
+        self.scenario().is_fault_free() && self.workload().operators == 0
     }
 
     pub(super) fn expects_damage(&self) -> bool {
@@ -274,15 +303,32 @@ impl Harness {
     }
 
     pub(super) fn partitions(&self) -> Vec<TopicPartition> {
-        self.partitions_of(false)
+        Self::partitions_of(self.topics(false))
+    }
+
+    /// Those of [`Self::partitions`] that accept records without a key.
+    pub(super) fn unkeyed_partitions(&self) -> Vec<TopicPartition> {
+        Self::partitions_of(self.topics(false).filter(|it| !it.is_compacted()))
     }
 
     pub(super) fn keyed_partitions(&self) -> Vec<TopicPartition> {
-        self.partitions_of(true)
+        Self::partitions_of(self.topics(true))
     }
 
-    fn partitions_of(&self, are_keyed: bool) -> Vec<TopicPartition> {
-        self.topics(are_keyed)
+    /// The partitions of all topics that the run creates before its clients start.
+    pub(super) fn all_partitions(&self) -> Vec<TopicPartition> {
+        let scenario = self.scenario();
+        Self::partitions_of(
+            scenario
+                .topics
+                .iter()
+                .chain(&scenario.transaction_topics())
+                .chain(&scenario.queue_topic()),
+        )
+    }
+
+    fn partitions_of<'a>(topics: impl Iterator<Item = &'a Topic>) -> Vec<TopicPartition> {
+        topics
             .flat_map(|topic| {
                 let name: Arc<str> = topic.name.as_str().into();
                 (0..topic.partitions).map(move |partition| TopicPartition {
@@ -312,7 +358,7 @@ impl Harness {
     pub(super) async fn wait_until_ready(&self) -> bool {
         let clock = self.world().clock();
         let deadline = clock.now() + READY_TIMEOUT.as_nanos() as u64;
-        while let Some(server) = self.servers().iter().find(|server| !server.is_ready()) {
+        while let Some(server) = self.started_servers().find(|server| !server.is_ready()) {
             if clock.now() > deadline {
                 let failure = server.failure();
                 let is_failed = failure.is_some();
@@ -352,9 +398,6 @@ impl Harness {
             if let Err(error) = admin.create_topic(new_topic).await {
                 self.report_stuck(format!("creating topic {} failed: {error}", topic.name));
                 return false;
-            }
-            if topic.may_lose_records() {
-                self.record_unclean_election_risk(&topic.name, topic.partitions);
             }
             let (ms, bytes) = self.inner.scenario.retention(topic);
             if ms.is_some() || bytes.is_some() {
@@ -400,6 +443,11 @@ impl Harness {
                 self.clone().watch_metadata(lag_max, end),
             ));
         }
+        for (name, period) in scenario.schedule.clone() {
+            tasks.push(madsim::task::spawn(
+                self.clone().run_period(name, period, start_time),
+            ));
+        }
         for (index, fault) in scenario.indexed_schedule(&mut random) {
             self.world().clock().sleep_until(at(fault.at.0)).await;
             let harness = self.clone();
@@ -443,6 +491,28 @@ impl Harness {
     ) -> bool {
         let limit = self.world().clock().sleep(limit);
         matches!(select(std::pin::pin!(future), limit).await, Either::Left(_))
+    }
+
+    /// Waits until `unmet` finds nothing. Otherwise reports its finding, and returns false.
+    pub(super) async fn expect_within(
+        &self,
+        limit: Duration,
+        unmet: impl Fn() -> Option<Finding>,
+    ) -> bool {
+        let clock = self.world().clock();
+        let deadline = clock.now() + limit.as_nanos() as u64;
+        while let Some((invariant, detail)) = unmet() {
+            if clock.now() > deadline {
+                self.world().recorder().violation(
+                    NodeId::WORLD,
+                    invariant,
+                    format!("{detail}, even after {limit:?} without faults"),
+                );
+                return false;
+            }
+            clock.sleep(Duration::from_millis(200)).await;
+        }
+        true
     }
 
     pub(super) fn report_stuck(&self, text: String) {

@@ -16,6 +16,7 @@ pub(crate) struct GroupClient {
     pub(crate) client: ModelClient,
     pub(crate) holder: Holder,
     pub(crate) is_fault_free: bool,
+    pub(crate) is_transactional: bool,
 }
 
 fn ledger<T: Default>(update: impl FnOnce(&mut GroupLedger) -> T) -> T {
@@ -23,10 +24,10 @@ fn ledger<T: Default>(update: impl FnOnce(&mut GroupLedger) -> T) -> T {
 }
 
 impl GroupClient {
-    /// Reports the finding of `check`, unless the run may lose committed records.
+    /// Reports the finding of `check`, unless the groups' logs may have lost records.
     fn check(&self, check: impl FnOnce(&mut GroupLedger) -> Option<Finding>) {
         let finding =
-            ground_truth::with(|it| it.expects_durability.then(|| check(&mut it.groups))?);
+            ground_truth::with(|it| it.has_intact_groups().then(|| check(&mut it.groups))?);
         if let Some((invariant, detail)) = finding.flatten() {
             self.client.report(invariant, detail);
         }

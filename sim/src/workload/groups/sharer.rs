@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join;
 use ottla_client::{
     Client,
-    producer::{Producer, Record},
+    producer::{Producer, Record, TransactionError},
     share::{Outcome, ShareConsumer, ShareOptions, ShareRecord},
 };
 use ottla_io::Clock as _;
@@ -14,8 +14,9 @@ use tokio::sync::watch;
 
 use super::{GroupClient, ledger, until_stopped};
 use crate::{
-    ground_truth::RecordId,
+    ground_truth::{self, Lock, RecordId, WRONG_DELIVERY},
     io::SimIo,
+    probes,
     random::SimRandom,
     settings::{LOCK_DURATION, QUEUE, QUEUE_PARTITIONS},
     workload::producer::short_timeouts,
@@ -24,8 +25,11 @@ use crate::{
 pub(crate) const GROUP: &str = "sharers";
 /// Every member releases a record with this value.
 const POISON: &str = "poison";
+/// The value in a transaction that will be aborted.
+const ABORTED: &str = "aborted";
 
 pub(crate) async fn run(own: GroupClient, mut random: SimRandom, stop: watch::Receiver<bool>) {
+    ledger(|it| it.on_reset(&own.holder));
     let writes = produce(&own, random.branch("writes"));
     let sessions = async {
         while let Ok(client) = Client::new(
@@ -54,7 +58,46 @@ pub(crate) async fn run(own: GroupClient, mut random: SimRandom, stop: watch::Re
     until_stopped(async { _ = join(writes, sessions).await }, stop).await;
 }
 
+/// Commits and aborts transactions until the faults end, or the producer is unusable.
+async fn transact(own: &GroupClient, random: &mut SimRandom) -> Result<(), TransactionError> {
+    let builder = Producer::builder(own.client.io.clone(), [&own.client.bootstrap])
+        .client(short_timeouts("sharer"));
+    let mut producer = builder
+        .transactional(own.holder.0.as_str(), Duration::from_secs(2))
+        .await?;
+    while !ledger(|it| it.is_draining) {
+        let (value, mut written) = (random.pick(&["job", "job", ABORTED]), Vec::new());
+        for _ in 0..random.pick(&[1, 2, 6]) {
+            let partition = random.index(QUEUE_PARTITIONS as usize) as i32;
+            written.push((
+                partition,
+                producer
+                    .send(Record::to(QUEUE).partition(partition).value(value))
+                    .await?
+                    .offset,
+            ));
+        }
+        if value == ABORTED {
+            producer.abort().await?;
+        } else {
+            producer.commit().await?;
+            for record in written.into_iter().filter(|it| it.1 >= 0) {
+                ledger(|it| it.on_produced(record));
+            }
+        }
+        let longest = random.pick(&[0, 900_000]);
+        own.client.io.sleep(random.micros(0..=longest)).await;
+    }
+    Ok(())
+}
+
 async fn produce(own: &GroupClient, mut random: SimRandom) {
+    while own.is_transactional
+        && !ledger(|it| it.is_draining)
+        && transact(own, &mut random).await.is_err()
+    {
+        own.client.io.sleep(Duration::from_millis(100)).await;
+    }
     let builder = Producer::builder(own.client.io.clone(), [&own.client.bootstrap]);
     let Ok(producer) = builder.client(short_timeouts("sharer")).build() else {
         return;
@@ -93,11 +136,37 @@ fn id(record: &ShareRecord) -> RecordId {
 async fn consume(own: &GroupClient, consumer: &mut ShareConsumer<SimIo>, random: &mut SimRandom) {
     let now = || own.client.io.now().monotonic;
     let (sent, earliest_expiry) = (ledger(|it| it.next_sequence()), now().after(LOCK_DURATION));
+    let epoch_of = |index| ground_truth::with(|it| it.agreed_epoch(QUEUE, index))?;
+    let (epochs, node) = (
+        Vec::from_iter((0..QUEUE_PARTITIONS).map(epoch_of)),
+        own.client.io.process().node(),
+    );
+    let connections =
+        (!own.is_fault_free).then(|| (node, probes::disturbances(|it| it.disconnects(node))));
     let Ok(records) = consumer.poll(Duration::from_millis(200)).await else {
         return own.client.io.sleep(Duration::from_millis(200)).await;
     };
-    let lock = own.is_fault_free.then(|| (now().0, earliest_expiry.0));
     for record in &records {
+        let epoch = epoch_of(id(record).0).filter(|it| epochs[id(record).0 as usize] == Some(*it));
+        let lock = epoch.map(|leader_epoch| Lock {
+            received: now().0,
+            until: earliest_expiry.0,
+            leader_epoch,
+            connections,
+        });
+        let lock = lock.filter(|it| it.received < it.until && it.is_connected());
+        if record.record.value_text() == ABORTED {
+            own.check(|_| {
+                Some((
+                    WRONG_DELIVERY,
+                    format!(
+                        "{} got the aborted record {:?} of {QUEUE}",
+                        own.holder.0,
+                        id(record)
+                    ),
+                ))
+            });
+        }
         own.check(|it| {
             it.on_delivered(&own.holder, (id(record), record.delivery_count), sent, lock)
         });

@@ -4,6 +4,7 @@
 //! change, so its decisions must equal the model's. If the result of a request is unknown, the
 //! request may still take effect, so the tenant abandons that user and continues with a new one.
 
+mod coordinators;
 mod model;
 mod probes;
 mod quota;
@@ -225,7 +226,7 @@ impl Tenant {
         succeeded(results.iter().map(|it| it.error_code))
     }
 
-    /// No other ACL is for a transactional id.
+    /// No other ACL matches this transactional id.
     fn marker(&self) -> Acl {
         Acl {
             resource_type: ResourceType::TRANSACTIONAL_ID,

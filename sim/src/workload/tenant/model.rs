@@ -10,6 +10,8 @@ use crate::random::SimRandom;
 pub(super) const NEW_TOPIC: &str = "tenant-topic";
 /// The group that tenants try to use.
 pub(super) const GROUP: &str = "tenant-group";
+/// The transactional id that tenants try to use.
+pub(super) const TRANSACTIONAL_ID: &str = "tenant-transaction";
 
 /// The ACLs of one user.
 pub(super) struct Model {
@@ -49,12 +51,19 @@ impl Model {
             (ResourceType::TOPIC, topic),
             (ResourceType::TOPIC, NEW_TOPIC),
             (ResourceType::GROUP, GROUP),
+            (ResourceType::TRANSACTIONAL_ID, TRANSACTIONAL_ID),
             (ResourceType::CLUSTER, CLUSTER_NAME),
         ]);
         let prefix = &name[..=random.index(name.len())];
+        // A wildcard would also match the marker.
+        let any = if resource_type == ResourceType::TRANSACTIONAL_ID {
+            name
+        } else {
+            "*"
+        };
         let (pattern_type, name) = random.pick(&[
             (PatternType::LITERAL, name),
-            (PatternType::LITERAL, "*"),
+            (PatternType::LITERAL, any),
             (PatternType::LITERAL, prefix),
             (PatternType::PREFIXED, prefix),
         ]);

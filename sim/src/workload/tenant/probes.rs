@@ -34,19 +34,24 @@ impl Tenant {
         self.compare("Fetch", self.fetch(session).await)?;
         self.compare("Metadata", self.describe(session).await)?;
         self.compare("Heartbeat", self.heartbeat(session).await)?;
+        self.probe_transactions(session).await?;
+        self.probe_groups(session).await?;
         self.compare("CreateTopics", self.create_topic(session).await)?;
         self.compare("DeleteTopics", self.delete_topic(session).await)?;
         self.compare("CreateAcls", self.grant_everything(session).await)
     }
 
-    fn compare(&self, api: &str, outcome: Outcome) -> Result<(), Abandon> {
+    pub(super) fn compare(&self, api: &str, outcome: Outcome) -> Result<(), Abandon> {
         use ErrorCode::*;
         let (is_allowed, code) = outcome?;
         let code = ErrorCode::from(code.unwrap_or_default());
         let is_denied = match code {
-            TopicAuthorizationFailed | GroupAuthorizationFailed | ClusterAuthorizationFailed => {
-                true
-            }
+            TopicAuthorizationFailed
+            | GroupAuthorizationFailed
+            | ClusterAuthorizationFailed
+            | TransactionalIdAuthorizationFailed => true,
+            // The cluster lacks the feature.
+            UnsupportedVersion => return Ok(()),
             RequestTimedOut | NotController => return Err(Abandon),
             _ => false,
         };

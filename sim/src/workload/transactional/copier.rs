@@ -29,6 +29,7 @@ struct Copier {
 
 /// Runs until `stop` is set.
 pub(crate) async fn run(plan: TransactionPlan, random: SimRandom, mut stop: watch::Receiver<bool>) {
+    super::unanswered(&plan.transactional_id, |_| ());
     let mut copier = Copier {
         plan,
         random,

@@ -17,7 +17,7 @@ use ottla_wire::{
     },
 };
 
-use super::TIMEOUT;
+use super::{TIMEOUT, unanswered};
 use crate::{
     event::TopicPartition,
     settings::INPUT,
@@ -38,7 +38,7 @@ pub(super) enum Step {
     FindCoordinator(i8),
     /// With `true` the producer names its current epoch.
     Init(bool),
-    AddPartition(TopicPartition),
+    AddPartitions(Vec<TopicPartition>),
     Produce(TopicPartition, Bytes),
     AddOffsets,
     /// Commits an offset with this metadata.
@@ -123,7 +123,16 @@ impl Message {
         if self.is_challenged() {
             raw.connect_as("librdkafka").await?;
         }
-        self.send_once(raw).await
+        let is_unfenced = matches!(self.step, Step::Init(_))
+            || !self.is_version_2
+                && matches!(
+                    self.step,
+                    Step::End(_) | Step::AddPartitions(_) | Step::AddOffsets
+                );
+        unanswered(&self.id, |it| *it += u32::from(is_unfenced));
+        let response = self.send_once(raw).await?;
+        unanswered(&self.id, |it| *it -= u32::from(is_unfenced));
+        Ok(response)
     }
 
     async fn send_once(&self, raw: &mut RawClient) -> Result<(i16, ProducerIdAndEpoch), RawError> {
@@ -198,10 +207,18 @@ impl Message {
                 };
                 raw.call(&request, 3).await?.error_code
             }
-            Step::AddPartition(partition) => {
-                let response = raw.call(&self.add_partition(&partition), 3).await?;
-                response.results_by_topic_v3_and_below[0].results_by_partition[0]
-                    .partition_error_code
+            Step::AddPartitions(partitions) => {
+                let topics = raw
+                    .call(&self.add_partitions(&partitions), 3)
+                    .await?
+                    .results_by_topic_v3_and_below;
+                let codes = topics
+                    .iter()
+                    .flat_map(|it| &it.results_by_partition)
+                    .map(|it| it.partition_error_code);
+                codes
+                    .max_by_key(|it| (*it != 0, *it != ErrorCode::OperationNotAttempted as i16))
+                    .unwrap_or(-1)
             }
             Step::Produce(partition, batch) => {
                 raw.call(&self.produce(&partition, batch), 11 + later)
@@ -222,16 +239,20 @@ impl Message {
         Ok((code, self.producer))
     }
 
-    fn add_partition(&self, partition: &TopicPartition) -> AddPartitionsToTxnRequest {
+    fn add_partitions(&self, partitions: &[TopicPartition]) -> AddPartitionsToTxnRequest {
+        let topics =
+            partitions
+                .chunk_by(|a, b| a.topic == b.topic)
+                .map(|topic| AddPartitionsToTxnTopic {
+                    name: topic[0].name().into(),
+                    partitions: topic.iter().map(|it| it.partition).collect(),
+                    ..Default::default()
+                });
         AddPartitionsToTxnRequest {
             v3_and_below_transactional_id: self.id.clone(),
             v3_and_below_producer_id: self.producer.id,
             v3_and_below_producer_epoch: self.producer.epoch,
-            v3_and_below_topics: vec![AddPartitionsToTxnTopic {
-                name: partition.name().into(),
-                partitions: vec![partition.partition],
-                ..Default::default()
-            }],
+            v3_and_below_topics: topics.collect(),
             ..Default::default()
         }
     }

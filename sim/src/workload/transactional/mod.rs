@@ -6,14 +6,20 @@ pub(crate) mod transactor;
 
 use std::time::Duration;
 
-use super::model_reader::ModelClient;
-use crate::ground_truth::{self, Intent};
+use ottla_client::producer::{Producer, Record, TransactionError};
+
+use super::{model_reader::ModelClient, producer::short_timeouts};
+use crate::{
+    comparisons,
+    ground_truth::{self, Intent},
+    settings::TABLE,
+};
 
 const FAILED: &str = "failed_transaction";
 
 pub(crate) const INVARIANT: (&str, &str) = (
     FAILED,
-    "Without faults, every request of a current producer succeeds.",
+    "A producer gets a fatal error only after a timeout or a delayed request, and no error without faults. After the faults, every transactional id commits.",
 );
 
 /// `transaction.timeout.ms`.
@@ -27,8 +33,43 @@ pub(crate) struct TransactionPlan {
     /// Whether the cluster has `transaction.version` 2.
     pub(crate) has_version_2: bool,
     pub(crate) is_fault_free: bool,
+    pub(crate) has_clock_faults: bool,
 }
 
 fn record(name: &str, intent: Intent) {
     ground_truth::with(|it| it.ledger.record(name, intent));
+}
+
+/// Registers a transactional id, and gives access to the number of its unanswered requests.
+fn unanswered<T>(id: &str, update: impl FnOnce(&mut u32) -> T) -> Option<T> {
+    ground_truth::with(|it| update(it.ledger.unanswered.entry(id.to_owned()).or_default()))
+}
+
+/// Commits one transaction as a new producer with this id. The faults must have ended.
+pub(crate) async fn commit_once(client: &ModelClient, id: String) {
+    let name = format!("last-{id}-{}", client.number);
+    let transact = async {
+        let builder = Producer::builder(client.io.clone(), [&client.bootstrap])
+            .client(short_timeouts("last"));
+        let mut producer = builder
+            .transactional(id.as_str(), Duration::from_secs(60))
+            .await?;
+        producer
+            .send(
+                Record::to(TABLE)
+                    .key(id.clone())
+                    .value(format!("[txn {name}]")),
+            )
+            .await?;
+        producer.commit().await?;
+        Ok::<_, TransactionError>(())
+    };
+    comparisons::count(FAILED);
+    match transact.await {
+        Ok(()) => record(&name, Intent::Committed(1)),
+        Err(error) => client.report(
+            FAILED,
+            format!("{id} cannot commit after the faults: {error}"),
+        ),
+    }
 }

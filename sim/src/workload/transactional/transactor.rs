@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::{join, select};
-use ottla_core::partition::ProducerIdAndEpoch;
+use ottla_core::{partition::ProducerIdAndEpoch, time::Instant};
 use ottla_io::{Clock as _, Spawn as _};
-use ottla_wire::records::BatchBuilder;
+use ottla_wire::{ErrorCode, records::BatchBuilder};
 use tokio::sync::watch;
 
 use super::{
@@ -18,7 +18,7 @@ use super::{
 use crate::{
     comparisons,
     event::TopicPartition,
-    ground_truth::Intent,
+    ground_truth::{self, Intent},
     random::SimRandom,
     settings::{OUTPUT, TABLE},
     workload::raw::RawError,
@@ -35,6 +35,8 @@ struct Transactor<'a> {
     sender: Message,
     sequences: BTreeMap<TopicPartition, i32>,
     transactions: u32,
+    /// When the producer last sent a successful request that left no transaction open.
+    idle_at: Instant,
     /// The requests of the current transaction.
     sent: Vec<Message>,
     /// Requests that must have no effect any more.
@@ -56,13 +58,20 @@ pub(crate) async fn run(plan: TransactionPlan, random: SimRandom, mut stop: watc
         },
         sequences: BTreeMap::new(),
         transactions: 0,
+        idle_at: plan.client.io.now().monotonic,
         sent: Vec::new(),
         delayed: Vec::new(),
     };
     let writes = async {
         loop {
             if let Err(error) = transactor.session().await {
-                if plan.is_fault_free {
+                let is_fatal = !matches!(
+                    error,
+                    RawError::Answered(
+                        ErrorCode::RequestTimedOut | ErrorCode::TransactionAbortable
+                    )
+                );
+                if plan.is_fault_free || is_fatal && !transactor.may_be_fenced() {
                     plan.client
                         .report(FAILED, format!("{:?}: {error}", transactor.sent.last()));
                 }
@@ -86,6 +95,20 @@ impl Transactor<'_> {
             .await;
     }
 
+    /// Whether the current transaction starts with one request for all partitions, including some
+    /// that it does not write.
+    fn adds_all_partitions(&self) -> bool {
+        !self.sender.is_version_2 && self.transactions.is_multiple_of(3)
+    }
+
+    /// Whether a timeout, an expired id or a delayed request can have ended the producer.
+    fn may_be_fenced(&self) -> bool {
+        self.plan.has_clock_faults
+            || self.plan.client.io.now().monotonic.since(self.idle_at) >= TIMEOUT
+            || super::unanswered(&self.sender.id, |it| *it) != Some(0)
+            || ground_truth::with(|it| it.has_intact_transactions()) != Some(true)
+    }
+
     fn message(&self, step: Step) -> Message {
         Message {
             step,
@@ -96,8 +119,12 @@ impl Transactor<'_> {
     async fn send(&mut self, step: Step) -> Result<(), RawError> {
         let message = self.message(step);
         self.sent.push(message.clone());
-        comparisons::add(FAILED, self.plan.is_fault_free.into());
+        comparisons::add(FAILED, (!self.may_be_fenced()).into());
+        let sent_at = self.plan.client.io.now().monotonic;
         let next = self.connections.send(&message).await?;
+        if matches!(message.step, Step::Init(_) | Step::End(_)) {
+            self.idle_at = sent_at;
+        }
         if std::mem::replace(&mut self.sender.producer, next) != next {
             self.sequences.clear();
         }
@@ -153,6 +180,10 @@ impl Transactor<'_> {
         self.transactions += 1;
         let name = format!("t{}-{}", self.plan.client.number, self.transactions);
         record(&name, Intent::NoCommit);
+        if self.adds_all_partitions() {
+            self.send(Step::AddPartitions(self.plan.client.partitions.clone()))
+                .await?;
+        }
         let mut writes = self.random.within(1..=3) as usize;
         for _ in 0..writes {
             let produce = self.next_write(&name).await?;
@@ -206,8 +237,9 @@ impl Transactor<'_> {
             .iter()
             .filter(|it| it.name() != OUTPUT);
         let partition = self.random.pick(&partitions.collect::<Vec<_>>()).clone();
-        if !self.sender.is_version_2 {
-            self.send(Step::AddPartition(partition.clone())).await?;
+        if !self.sender.is_version_2 && !self.adds_all_partitions() {
+            self.send(Step::AddPartitions(vec![partition.clone()]))
+                .await?;
         }
         let (producer, sequence) = (
             self.sender.producer,
@@ -273,7 +305,8 @@ impl Transactor<'_> {
             && self.transactions.is_multiple_of(2);
         if keeps_epoch && let Step::Produce(partition, _) = &write.step {
             // The write arrives when the next transaction has added its partition.
-            self.send(Step::AddPartition(partition.clone())).await?;
+            self.send(Step::AddPartitions(vec![partition.clone()]))
+                .await?;
             self.connections.send_abandoned(&write).await;
             self.sequences
                 .entry(partition.clone())

@@ -1,0 +1,125 @@
+//! Which logs may have lost committed records. A setting that permits a loss excuses nothing until
+//! the election or the crash occurs, and then only that partition.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ottla_core::metadata::{ConfigResource, MetadataImage, PartitionImage};
+use ottla_wire::Uuid;
+
+use super::GroundTruth;
+use crate::{
+    event::{NodeId, TopicPartition, WorkloadEvent},
+    scenario::{Scenario, UNCLEAN_ELECTION},
+};
+
+/// Partitions are named by their directories.
+#[derive(Default)]
+pub(crate) struct Losses {
+    /// A fault has destroyed durable data that no other node has to replace.
+    pub(crate) is_damaged: bool,
+    /// All replicas are complete, so no election may lose a record.
+    pub(crate) has_converged: bool,
+    /// The partitions for which the operator has requested an unclean election.
+    pub(crate) requested: BTreeSet<String>,
+    /// The nodes that may have lost unsynced writes.
+    pub(super) unsynced: BTreeSet<i32>,
+    /// The one broker whose replica has flipped bits. The partition itself is intact.
+    pub(super) rotten: BTreeMap<String, i32>,
+    harmed: BTreeSet<String>,
+}
+
+impl Losses {
+    pub(crate) fn is_intact(&self, dir: &str) -> bool {
+        !self.is_damaged && !self.harmed.contains(dir)
+    }
+
+    /// Whether all partitions of these topics are intact.
+    pub(crate) fn are_intact(&self, topics: &[&str]) -> bool {
+        !self.is_damaged
+            && !self
+                .harmed
+                .iter()
+                .any(|dir| topics.contains(&topic_of(dir)))
+    }
+}
+
+pub(super) fn topic_of(dir: &str) -> &str {
+    dir.rsplit_once('-').map_or(dir, |it| it.0)
+}
+
+/// Whether a replica outside the ISR and the ELR may have been elected between the two states.
+fn may_be_unclean(before: &PartitionImage, now: &PartitionImage) -> bool {
+    let was_eligible = |id| {
+        // Without an ELR, the ISR of a leaderless partition keeps a member that has lost its disk.
+        before.is_in_sync(id) && before.leader().is_some()
+            || before.eligible_leader_replicas.contains(&id)
+    };
+    let has_skipped_changes = now.partition_epoch > before.partition_epoch + 1;
+    now.leader_epoch > before.leader_epoch
+        && now
+            .leader()
+            .is_some_and(|id| has_skipped_changes || !was_eligible(id))
+}
+
+fn allows_unclean(image: &MetadataImage, scenario: &Scenario, topic: &str) -> bool {
+    let is_true = |value: &str| value.trim().eq_ignore_ascii_case("true");
+    let resources = [
+        ConfigResource::topic(topic),
+        ConfigResource::broker_default(),
+    ];
+    match resources
+        .iter()
+        .find_map(|it| image.config(it, UNCLEAN_ELECTION))
+    {
+        Some(value) => is_true(value),
+        None => scenario.broker_values(UNCLEAN_ELECTION).any(is_true),
+    }
+}
+
+impl GroundTruth {
+    /// If a partition's change is a permitted unclean election, gives up the records that the new
+    /// leader lacks.
+    pub(super) fn note_election(
+        &mut self,
+        image: &MetadataImage,
+        key: (Uuid, i32),
+        now: &PartitionImage,
+    ) {
+        let Some((dir, _)) = self
+            .partitions
+            .get(&key)
+            .filter(|it| may_be_unclean(&it.1, now))
+        else {
+            return;
+        };
+        let (losses, topic) = (&mut self.cluster.losses, topic_of(dir));
+        let is_permitted =
+            losses.requested.remove(dir) || allows_unclean(image, &self.cluster.scenario, topic);
+        if losses.has_converged || !is_permitted {
+            return;
+        }
+        losses.harmed.insert(dir.clone());
+        let elected = WorkloadEvent::UncleanElection {
+            partition: TopicPartition {
+                topic: topic.into(),
+                partition: key.1,
+            },
+            offset: self.commits.rewind(&self.cluster, (key, dir), now),
+        };
+        self.cluster.recorder.work(NodeId::WORLD, elected);
+    }
+
+    /// With Kafka's flush policy, a record is safe while one replica that acknowledged it has kept
+    /// its page cache.
+    pub(super) fn note_unsynced_losses(&mut self, nodes: &[NodeId]) {
+        let ids = Vec::from_iter(nodes.iter().filter_map(|it| self.cluster.id_of(*it)));
+        let (losses, scenario) = (&mut self.cluster.losses, &self.cluster.scenario);
+        losses.unsynced.extend(ids);
+        let dirs = self.partitions.values().map(|it| &it.0);
+        let is_harmed = |dir: &&String| {
+            scenario.defers_syncs(topic_of(dir))
+                && losses.unsynced.len() >= scenario.acknowledged_copies(topic_of(dir))
+        };
+        losses.harmed.extend(dirs.filter(is_harmed).cloned());
+    }
+}

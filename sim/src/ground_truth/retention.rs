@@ -1,0 +1,76 @@
+//! Judges each deletion by the log of the replica that made it, and by the servers' clocks.
+
+use std::ops::RangeInclusive;
+
+use ottla_wire::records::BatchHeader;
+
+use super::{Cluster, GroundTruth, Handle};
+use crate::comparisons;
+
+const EARLY: &str = "early_deletion";
+
+/// The extremes of the servers' wall clocks, as offsets from virtual time in milliseconds. Nodes
+/// exchange their times and ignore jumps, so any of these readings can expire a record later.
+#[derive(Default)]
+pub(super) struct Clocks(Option<(i64, i64)>);
+
+impl Clocks {
+    pub(super) fn observe(&mut self, now: u64, wall: i64) {
+        let offset = wall - millis(now);
+        let (least, most) = self.0.get_or_insert((offset, offset));
+        (*least, *most) = (offset.min(*least), offset.max(*most));
+    }
+
+    /// The greatest difference between two readings, in nanoseconds.
+    pub(super) fn spread(&self) -> u64 {
+        self.0.map_or(0, |(least, most)| {
+            most.abs_diff(least).saturating_mul(1_000_000)
+        })
+    }
+
+    fn at(&self, now: u64) -> RangeInclusive<i64> {
+        let (least, most) = self.0.unwrap_or_default();
+        // Both terms are rounded.
+        millis(now) + least - 1..=millis(now) + most + 1
+    }
+}
+
+fn millis(nanos: u64) -> i64 {
+    (nanos / 1_000_000).cast_signed()
+}
+
+impl GroundTruth {
+    /// The earliest time that any server may use for expiry.
+    pub(crate) fn slowest_clock(&self) -> i64 {
+        *self.cluster.clocks.at(self.cluster.clock.now()).start()
+    }
+}
+
+/// Checks the first replica that deletes these batches. Followers then adopt its log start offset.
+pub(super) fn check_deletion(
+    cluster: &mut Cluster,
+    (id, handle): (i32, &Handle),
+    deleted: &[BatchHeader],
+) -> Option<()> {
+    let (ms, bytes) = cluster.scenario.fixed_retention(&handle.name().topic)?;
+    if cluster.scenario.workload.deletes_records || cluster.server(id)?.was_mishandled {
+        return None;
+    }
+    // With both limits, the size may account for all segments but the last.
+    let by_age = deleted
+        .iter()
+        .rev()
+        .take(if bytes.is_some() { 1 } else { usize::MAX });
+    let age =
+        cluster.clocks.at(cluster.clock.now()).end() - by_age.map(|it| it.max_timestamp).max()?;
+    let (size, last) = (handle.size()?.cast_signed(), deleted.last()?.last_offset());
+    comparisons::count(EARLY);
+    if ms.is_none_or(|it| age < it) && bytes.is_none_or(|it| size < it) {
+        let (name, ms, bytes) = (handle.name(), ms.unwrap_or(-1), bytes.unwrap_or(-1));
+        let detail = format!(
+            "broker {id} has deleted {name} up to offset {last}, at an age of {age} ms and with {size} bytes left; retention.ms is {ms} and retention.bytes {bytes}"
+        );
+        cluster.report(EARLY, id, detail);
+    }
+    Some(())
+}

@@ -1,0 +1,183 @@
+//! Invariant: what a replica derives from its log, in memory and in snapshots, equals a replay of
+//! the committed batches. A follower's state is otherwise unused until it leads.
+
+use std::collections::BTreeMap;
+
+use ottla::storage::TopicPartition;
+use ottla_core::{log::snapshot, partition::Offsets};
+
+use super::{CommittedLog, GroundTruth, Handle};
+use crate::comparisons;
+
+pub(super) const NAME: &str = "wrong_replica_state";
+pub(super) const PROMISE: &str = "Each replica's producers, open transactions, last stable offset and leader epochs equal a replay of the committed batches.";
+
+const SNAPSHOT: &str = "invalid_producer_snapshot";
+const MAXIMAL_ISR: &str = "incomplete_maximal_isr";
+
+/// A replica in the same leader epoch is compared again after this many records.
+const CHECK_INTERVAL: i64 = 100;
+
+impl GroundTruth {
+    /// The model of the partition in this directory, unless the partition may have lost records.
+    pub(crate) fn committed_log(&self, dir: &str) -> Option<&CommittedLog> {
+        let (key, _) = self.partitions.iter().find(|it| it.1.0 == dir)?;
+        self.logs
+            .get(key)
+            .filter(|it| !it.has_gap && self.cluster.losses.is_intact(dir))
+    }
+
+    /// The offsets of a broker's replica, if it is online.
+    pub(crate) fn offsets_on(&self, id: i32, topic: &str, index: i32) -> Option<Offsets> {
+        let replica = self
+            .cluster
+            .running(id)?
+            .storage
+            .get(&TopicPartition::new(topic, index));
+        replica.filter(Handle::is_online)?.offsets_if_open()
+    }
+
+    /// A partition's leader epoch, unless a running broker still has an earlier one.
+    pub(crate) fn agreed_epoch(&self, topic: &str, index: i32) -> Option<i32> {
+        let ids = (1..).take(self.cluster.servers.len());
+        let mut epochs = ids
+            .filter_map(|id| self.offsets_on(id, topic, index))
+            .map(|it| it.leader_epoch);
+        epochs.next().filter(|first| epochs.all(|it| it == *first))
+    }
+
+    /// Updates the model from a replica that has changed, and checks the replica.
+    pub(super) fn check_replica(&mut self, id: i32, handle: &Handle) -> Option<()> {
+        let key = (handle.topic_id(), handle.name().partition);
+        let (dir, partition) = self
+            .partitions
+            .get(&key)
+            .filter(|it| self.cluster.losses.is_intact(&it.0))?;
+        let (log, offsets) = (self.logs.get_mut(&key)?, handle.offsets_if_open()?);
+        if offsets.high_watermark > log.end {
+            log.extend(
+                self.cluster.server(id)?.node.disk(),
+                dir,
+                offsets.high_watermark,
+            );
+        }
+        if let Some(start) = handle.earliest_offset().filter(|it| *it > log.start) {
+            super::retention::check_deletion(
+                &mut self.cluster,
+                (id, handle),
+                log.within(log.start..start),
+            );
+            log.start = start;
+        }
+        let end = offsets.log_end;
+        let is_comparable = !log.has_gap
+            && end == offsets.high_watermark
+            && end <= log.end
+            && handle.first_lost_offset().is_none();
+        let state = (offsets.leader_epoch, end / CHECK_INTERVAL);
+        // An empty follower still has to get its producers from tiered storage.
+        let is_restoring = offsets.log_start == end && !partition.is_in_sync(id);
+        if !is_comparable
+            || is_restoring
+            || !handle.is_online()
+            || self.compared.insert((id, key), state) == Some(state)
+        {
+            return None;
+        }
+        comparisons::count(NAME);
+        let error = compare(
+            log,
+            handle,
+            offsets,
+            self.cluster.scenario.expires_producers(),
+        )
+        .err()?;
+        self.cluster.report(
+            NAME,
+            id,
+            format!("{dir} on broker {id} at offset {end} {error}"),
+        );
+        Some(())
+    }
+
+    /// Checks a producer snapshot of a replica or of the object store.
+    pub(crate) fn check_snapshot(
+        &self,
+        dir: &str,
+        offset: i64,
+        bytes: &[u8],
+    ) -> Option<super::Finding> {
+        let log = self.committed_log(dir).filter(|it| offset <= it.end)?;
+        // A broker rejects a torn snapshot, and replays the log instead.
+        let producers = BTreeMap::from_iter(snapshot::parse(bytes).ok()?);
+        comparisons::count(SNAPSHOT);
+        let error = log
+            .check_producers(
+                offset,
+                &producers,
+                self.cluster.scenario.expires_producers(),
+            )
+            .err()?;
+        Some((
+            SNAPSHOT,
+            format!("the snapshot of {dir} at offset {offset} {error}"),
+        ))
+    }
+
+    /// A leader must wait for every member of the controller's ISR, also before it learns of that.
+    pub(super) fn check_maximal_isr(&mut self, id: i32, handle: &Handle) -> Option<()> {
+        let (dir, partition) = self
+            .partitions
+            .get(&(handle.topic_id(), handle.name().partition))?;
+        let (_, _, counted) = handle.maximal_isr().filter(|(epoch, known, _)| {
+            (id, *epoch) == (partition.leader, partition.leader_epoch)
+                && *known <= partition.partition_epoch
+        })?;
+        comparisons::count(MAXIMAL_ISR);
+        let missed = partition.isr.iter().find(|it| !counted.contains(it))?;
+        let detail = format!(
+            "broker {missed} is in the ISR of {dir}, but the leader's maximal ISR is {counted:?}"
+        );
+        self.cluster.report(MAXIMAL_ISR, id, detail);
+        Some(())
+    }
+}
+
+fn compare(
+    log: &CommittedLog,
+    handle: &Handle,
+    offsets: Offsets,
+    may_expire: bool,
+) -> Result<(), String> {
+    let end = offsets.log_end;
+    if let Some(producers) = handle.local_producers() {
+        log.check_producers(
+            end,
+            &producers.iter().map(|(id, it)| (id, *it)).collect(),
+            may_expire,
+        )?;
+    }
+    if log.is_compacted {
+        // A follower never sees the transactions and epochs that its leader has cleaned away.
+        return Ok(());
+    }
+    let stable = log.last_stable(end);
+    if stable >= offsets.log_start.max(log.start) && stable != offsets.last_stable {
+        return Err(format!(
+            "has the last stable offset {} instead of {stable}",
+            offsets.last_stable
+        ));
+    }
+    let retained = log.within(offsets.log_start.max(log.start)..end);
+    for run in retained.chunk_by(|a, b| a.partition_leader_epoch == b.partition_leader_epoch) {
+        for offset in [run[0].base_offset, run[run.len() - 1].last_offset()] {
+            let (known, epoch) = (handle.epoch_of(offset), run[0].partition_leader_epoch);
+            if known != Some(epoch) {
+                return Err(format!(
+                    "has leader epoch {known:?} instead of {epoch} for offset {offset}"
+                ));
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,55 @@
+//! Tells a client whether anything has interfered between two of its observations.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use crate::event::{EventKind, NodeId};
+
+/// Data that a fault has held back arrives within this time after its end.
+const SETTLE_TIME: Duration = Duration::from_secs(4);
+
+#[derive(Default)]
+pub(crate) struct Disturbances {
+    /// The nodes at the ends of each open connection.
+    ends: BTreeMap<u64, Vec<NodeId>>,
+    disconnects: BTreeMap<NodeId, u64>,
+    delaying_faults: u32,
+    settled_at: u64,
+}
+
+impl Disturbances {
+    pub(super) fn on_event(&mut self, node: NodeId, what: &EventKind) {
+        match what {
+            EventKind::Connected { connection } => {
+                self.ends.entry(*connection).or_default().push(node)
+            }
+            EventKind::Ended { connection, .. } => {
+                for end in self.ends.remove(connection).unwrap_or_default() {
+                    *self.disconnects.entry(end).or_default() += 1;
+                }
+            }
+            EventKind::Connecting(_) | EventKind::ProcessKilled | EventKind::PowerLost { .. } => {
+                *self.disconnects.entry(node).or_default() += 1
+            }
+            _ => {}
+        }
+    }
+
+    /// A number that changes whenever a connection of `node` may have been closed or replaced.
+    pub(crate) fn disconnects(&self, node: NodeId) -> u64 {
+        self.disconnects.get(&node).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn begin_delay(&mut self) {
+        self.delaying_faults += 1;
+    }
+
+    pub(crate) fn end_delay(&mut self, now: u64) {
+        self.delaying_faults -= 1;
+        self.settled_at = now + SETTLE_TIME.as_nanos() as u64;
+    }
+
+    /// Whether no fault can have delayed a message since this virtual time.
+    pub(crate) fn is_calm_since(&self, time: u64) -> bool {
+        self.delaying_faults == 0 && self.settled_at <= time
+    }
+}

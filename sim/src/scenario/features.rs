@@ -1,0 +1,182 @@
+//! Features that a generated scenario gets regardless of its focus, so that they meet each other.
+
+use super::{
+    Fault, FaultKind, Parameters, Period, Scenario, Span, guarantees::FLUSH_MESSAGES, motif::millis,
+};
+use crate::random::SimRandom;
+
+/// Enough to fill journal frames, fetch responses and AlterPartition requests.
+const MANY_PARTITIONS: i32 = 50;
+
+impl Scenario {
+    pub(super) fn add_independent_features(&mut self, seed: u64) {
+        let random = &mut SimRandom::new(seed, "independent features");
+        if self.queue_topic().is_none() && self.cluster.release.is_none() && random.chance(1, 12) {
+            self.add_modern_groups(random);
+        }
+        self.workload.transactional_sharers = self.workload.sharers > 0 && random.chance(1, 2);
+        self.workload.inspectors = random.chance(1, 4).into();
+        // Reassignments cause outages of their own.
+        if self.is_cluster() && self.expect.outage_max.is_none() {
+            let has_work = self.cluster.brokers > 3 || self.cluster.release.is_some();
+            self.workload.operators = random.chance(1, if has_work { 2 } else { 6 }).into();
+        }
+        // That release had neither transactions nor the newer groups.
+        self.cluster.upgraded = !self.is_cluster()
+            && self.queue_topic().is_none()
+            && self.transaction_topics().is_empty()
+            && random.chance(1, 8);
+        let during = |random: &mut SimRandom| {
+            millis(random.within(500..=self.workload.duration.0.as_millis() as u64 - 1))
+        };
+        if self.workload.producers > 1 && random.chance(1, 5) {
+            let (one, other) = (during(random), during(random));
+            self.schedule.insert(
+                "producer2".to_owned(),
+                Period {
+                    from: one.min(other),
+                    until: Some(one.max(other)),
+                },
+            );
+        }
+        if self.workload.operators > 0
+            && self
+                .cluster
+                .members()
+                .get(3)
+                .is_some_and(|it| !it.is_controller)
+            && random.chance(1, 3)
+        {
+            self.schedule.insert(
+                "broker4".to_owned(),
+                Period {
+                    from: during(random),
+                    until: None,
+                },
+            );
+        }
+        // Only in the short runs, which are three quarters of all.
+        if !self.expect.idle_checks && random.chance(1, 15) {
+            self.topics[0].partitions = MANY_PARTITIONS;
+            self.workload.pause_max = self.workload.pause_max.max(millis(500));
+        }
+    }
+
+    /// Takes one more server down until a disk is replaced, and another from then on. The only
+    /// complete copy is then away while an outdated and an empty one meet.
+    pub(super) fn maybe_surround_wipe(&mut self, seed: u64) {
+        let random = &mut SimRandom::new(seed, "around the wipe");
+        let wipe = self
+            .faults
+            .iter()
+            .find(|it| it.fault == FaultKind::Wipe && it.when.is_none());
+        let Some(wipe) = wipe.filter(|_| random.chance(1, 2)).cloned() else {
+            return;
+        };
+        let mut others = self.cluster.names();
+        others.retain(|it| *it != wipe.node);
+        let lag = Span(millis(random.within(1_000..=4_000)).0.min(wipe.at.0));
+        let absence = Span(wipe.lasts.0 + millis(random.within(1_000..=6_000)).0);
+        for (at, lasts) in [(Span(wipe.at.0 - lag.0), lag), (wipe.at, absence)]
+            .into_iter()
+            .take(others.len())
+        {
+            self.faults.push(Fault {
+                at,
+                fault: random.pick(&[FaultKind::Kill, FaultKind::PowerLoss, FaultKind::Stop]),
+                node: others.swap_remove(random.index(others.len())),
+                lasts,
+                with: Parameters::default(),
+                when: None,
+            });
+        }
+    }
+
+    /// Lets the records of one broker rot, if nothing else can take a copy of them.
+    pub(super) fn maybe_rot(&mut self, seed: u64) {
+        let random = &mut SimRandom::new(seed, "bit rot");
+        let is_redundant = self.cluster.brokers >= 3
+            && self.expects_durability()
+            && !self.fault_kinds().any(FaultKind::is_damage);
+        if is_redundant && self.expect.outage_max.is_none() && random.chance(1, 5) {
+            let node = self
+                .cluster
+                .names()
+                .swap_remove(random.index(self.cluster.brokers as usize));
+            for _ in 0..3 {
+                let at =
+                    millis(random.within(1_000..=self.workload.duration.0.as_millis() as u64 - 1));
+                self.faults.push(Fault {
+                    at,
+                    node: node.clone(),
+                    ..self.random_fault(FaultKind::BitRot, random)
+                });
+            }
+        }
+    }
+
+    /// Uses Kafka's flush policy in a third of the clusters that it can keep safe.
+    pub(super) fn maybe_defer_syncs(&mut self, seed: u64) {
+        let is_safe = self.expects_durability()
+            && self.chaos.is_none()
+            && self.acknowledged_copies(&self.topics[0].name) > 1
+            && !self.fault_kinds().any(FaultKind::is_damage);
+        if is_safe && SimRandom::new(seed, "flush policy").chance(1, 3) {
+            for topic in &mut self.topics {
+                topic
+                    .config
+                    .insert(FLUSH_MESSAGES.to_owned(), i64::MAX.to_string());
+            }
+            self.protect_page_caches();
+        }
+    }
+
+    /// With Kafka's flush policy, lets only one server lose unsynced data, so that no loss is
+    /// excused (KIP-966). The others are killed instead.
+    pub(super) fn protect_page_caches(&mut self) {
+        if !self.defers_syncs(&self.topics[0].name) {
+            return;
+        }
+        let (servers, mut victim) = (self.cluster.names(), None);
+        for fault in &mut self.faults {
+            if matches!(fault.fault, FaultKind::PowerLoss | FaultKind::SyncErrors)
+                && !(servers.contains(&fault.node)
+                    && *victim.get_or_insert_with(|| fault.node.clone()) == fault.node)
+            {
+                (fault.fault, fault.with) = (FaultKind::Kill, Parameters::default());
+                fault.lasts = fault.lasts.min(millis(3_000));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn features_meet_each_other() {
+        let features = |it: Scenario| {
+            [
+                it.workload.operators > 0,
+                it.workload.inspectors > 0,
+                it.workload.transactors > 0,
+                it.workload.transactional_sharers,
+                it.workload.keyed_clients > 0,
+                it.has_tiered_storage(),
+                it.cluster.secured,
+                it.defers_syncs("events"),
+                it.topics[0].partitions == MANY_PARTITIONS,
+            ]
+        };
+        let runs = Vec::from_iter((0..3000).map(Scenario::generate_cluster).map(features));
+        for one in 0..runs[0].len() {
+            for other in 0..one {
+                assert!(
+                    runs.iter().any(|it| it[one] && it[other]),
+                    "{one} and {other}"
+                );
+            }
+        }
+    }
+}

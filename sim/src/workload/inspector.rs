@@ -1,0 +1,166 @@
+//! A monitoring client. It sends every kind of ListOffsets request for the partitions of any topic,
+//! and compares the responses with the model. It also describes groups and transactions.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::select;
+use ottla_client::{IsolationLevel, OffsetSpec, TopicPartition, admin::Admin};
+use ottla_io::Clock as _;
+use tokio::sync::watch;
+
+use super::{consumer, model_reader::ModelClient};
+use crate::{
+    comparisons,
+    ground_truth::{self, CommittedLog},
+    io::SimIo,
+    random::SimRandom,
+};
+
+const WRONG_OFFSET: &str = "wrong_listed_offset";
+
+pub(crate) const INVARIANT: (&str, &str) = (
+    WRONG_OFFSET,
+    "Every ListOffsets response agrees with the committed batches at some time between the request and the response.",
+);
+
+/// Runs until `stop` is set.
+pub(crate) async fn run(
+    client: ModelClient,
+    mut random: SimRandom,
+    mut stop: watch::Receiver<bool>,
+) {
+    let Some(admin) = consumer::admin(client.io.clone(), &client.bootstrap) else {
+        return;
+    };
+    let inspect = async {
+        loop {
+            match random.index(5) {
+                0 => describe(&admin).await,
+                _ => list_offsets(&client, &admin, &mut random).await,
+            }
+            client.io.sleep(random.micros(0..=500_000)).await;
+        }
+    };
+    select(Box::pin(inspect), Box::pin(stop.wait_for(|stop| *stop))).await;
+}
+
+/// These requests only exercise the coordinators, in whatever state they are.
+async fn describe(admin: &Admin<SimIo>) {
+    for group in admin.list_groups().await.unwrap_or_default() {
+        drop(admin.describe_group(group.group_id.clone()).await);
+        drop(admin.list_group_offsets(group.group_id.clone(), None).await);
+        drop(admin.list_share_offsets(group.group_id).await);
+    }
+    for transaction in admin.list_transactions(&[]).await.unwrap_or_default() {
+        drop(
+            admin
+                .describe_transaction(&transaction.transactional_id)
+                .await,
+        );
+    }
+}
+
+fn with_log<T>(partition: &TopicPartition, read: impl FnOnce(&CommittedLog) -> T) -> Option<T> {
+    ground_truth::with(|it| it.committed_log(&partition.to_string()).map(read))?
+}
+
+async fn list_offsets(client: &ModelClient, admin: &Admin<SimIo>, random: &mut SimRandom) {
+    let isolation = random.pick(&[
+        IsolationLevel::ReadCommitted,
+        IsolationLevel::ReadUncommitted,
+    ]);
+    let end_of = |log: &CommittedLog| match isolation {
+        IsolationLevel::ReadCommitted => log.last_stable(log.end),
+        IsolationLevel::ReadUncommitted => log.end,
+    };
+    let (mut request, mut ends) = (BTreeMap::new(), BTreeMap::new());
+    for _ in 0..random.within(1..=4) {
+        let partition = &client.partitions[random.index(client.partitions.len())];
+        let partition = TopicPartition::new(partition.name(), partition.partition);
+        // A wrong bound shows next to a batch's timestamp.
+        let time = with_log(&partition, |log| {
+            ends.insert(partition.clone(), end_of(log));
+            log.batch_at(random.within(0..=log.end.unsigned_abs()).cast_signed())
+                .map(|it| it.max_timestamp)
+        });
+        let at = OffsetSpec::AtTimestamp(
+            (time.flatten().unwrap_or(0) + random.pick(&[-1, 0, 1])).max(0),
+        );
+        request.insert(
+            partition,
+            random.pick(&[
+                OffsetSpec::Earliest,
+                OffsetSpec::Latest,
+                OffsetSpec::MaxTimestamp,
+                at,
+                at,
+            ]),
+        );
+    }
+    for (partition, found) in admin.list_offsets(&request, isolation).await {
+        let (Ok(found), Some(&before), spec) = (found, ends.get(&partition), request[&partition])
+        else {
+            continue;
+        };
+        let error = with_log(&partition, |log| {
+            comparisons::count(WRONG_OFFSET);
+            find_error(
+                log,
+                spec,
+                (before, end_of(log)),
+                (found.offset, found.timestamp),
+            )
+        });
+        if let Some(error) = error.flatten() {
+            client.report(
+                WRONG_OFFSET,
+                format!(
+                    "{spec:?} of {partition} with {isolation:?} returned {found:?}, but {error}"
+                ),
+            );
+        }
+    }
+}
+
+/// `before` and `after` are the ends of the visible log at the request and at the response.
+fn find_error(
+    log: &CommittedLog,
+    spec: OffsetSpec,
+    (before, after): (i64, i64),
+    (offset, timestamp): (i64, i64),
+) -> Option<String> {
+    let (least, earlier) = match spec {
+        OffsetSpec::Earliest => {
+            return (!(0..=log.start).contains(&offset))
+                .then(|| format!("no replica starts after {}", log.start));
+        }
+        OffsetSpec::Latest => {
+            return (!(before..=after.max(log.start)).contains(&offset))
+                .then(|| format!("the end went from {before} to {after}"));
+        }
+        // As in Kafka, there is no result if the largest timestamp is not visible yet.
+        OffsetSpec::MaxTimestamp if offset < 0 => return None,
+        OffsetSpec::MaxTimestamp => (timestamp + 1, before),
+        OffsetSpec::AtTimestamp(time) if offset < 0 => (time, before),
+        OffsetSpec::AtTimestamp(time) if timestamp < time => {
+            return Some("that is too early".to_owned());
+        }
+        OffsetSpec::AtTimestamp(time) => (time, offset),
+    };
+    if offset >= 0
+        && log
+            .batch_at(offset)
+            .is_none_or(|it| offset >= after || it.max_timestamp < timestamp)
+    {
+        return Some(format!("no such record is visible below offset {after}"));
+    }
+    let mut skipped = log
+        .within(log.start..earlier)
+        .iter()
+        .filter(|_| !log.is_compacted);
+    let better = skipped.find(|it| it.max_timestamp >= least)?;
+    Some(format!(
+        "the batch at offset {} has timestamp {}",
+        better.base_offset, better.max_timestamp
+    ))
+}

@@ -1,0 +1,99 @@
+//! A client that reorganizes the cluster under load. It reassigns the partitions of any topic,
+//! replaces and cancels those reassignments, elects preferred leaders, and upgrades features.
+//! Failed requests are ignored, because the ground truth checks whatever the controller did.
+
+use std::collections::BTreeMap;
+
+use ottla_client::{
+    TopicPartition,
+    admin::{Admin, ElectionType},
+};
+use ottla_core::metadata::features::FINALIZED;
+use ottla_io::Clock as _;
+use ottla_wire::messages::ApiVersionsRequest;
+use tokio::sync::watch;
+
+use super::{consumer, model_reader::ModelClient, raw::RawClient};
+use crate::{io::SimIo, random::SimRandom};
+
+/// Runs until `stop` is set.
+pub(crate) async fn run(client: ModelClient, mut random: SimRandom, stop: watch::Receiver<bool>) {
+    let Some(admin) = consumer::admin(client.io.clone(), &client.bootstrap) else {
+        return;
+    };
+    let mut raw = RawClient::new(client.io.clone(), client.bootstrap.clone());
+    while !*stop.borrow() {
+        match random.index(6) {
+            0 => drop(admin.elect_leaders(ElectionType::Preferred, None).await),
+            1 | 2 => drop(upgrade(&mut raw, &mut random).await),
+            _ => reassign(&client, &admin, &mut random).await,
+        }
+        client.io.sleep(random.micros(10_000..=600_000)).await;
+    }
+}
+
+/// Raises one feature that is below its latest level.
+async fn upgrade(raw: &mut RawClient, random: &mut SimRandom) -> Option<()> {
+    let request = ApiVersionsRequest {
+        client_software_name: "operator".into(),
+        client_software_version: "1".into(),
+        ..Default::default()
+    };
+    let finalized = raw.call(&request, 3).await.ok()?.finalized_features;
+    let level = |name: &str| {
+        finalized
+            .iter()
+            .find(|it| &*it.name == name)
+            .map_or(0, |it| it.max_version_level)
+    };
+    let outdated = Vec::from_iter(
+        FINALIZED
+            .iter()
+            .filter(|it| level(it.name) < it.default_level),
+    );
+    // The first is `metadata.version`, on which others depend.
+    let any = random.index(outdated.len().max(1));
+    let feature = outdated.get(random.pick(&[0, any]))?;
+    let next = random.pick(&[
+        level(feature.name) + 1,
+        feature.default_level,
+        feature.default_level,
+    ]);
+    raw.upgrade_feature(feature.name, next).await.ok()
+}
+
+async fn reassign(client: &ModelClient, admin: &Admin<SimIo>, random: &mut SimRandom) {
+    let topics = admin.list_topics().await.unwrap_or_default();
+    let Some(topic) = topics
+        .get(random.index(topics.len().max(1)))
+        .filter(|it| !it.partitions.is_empty())
+    else {
+        return;
+    };
+    let mut any = || {
+        TopicPartition::new(
+            topic.name.clone(),
+            topic.partitions[random.index(topic.partitions.len())].index,
+        )
+    };
+    let (partitions, brokers) = ([any(), any(), any()], client.bootstrap.split(',').count());
+    for step in 0..random.within(1..=4) {
+        let cancels = step > 0 && random.chance(1, 2);
+        let moves = BTreeMap::from(
+            partitions
+                .clone()
+                .map(|it| (it, (!cancels).then(|| random_replicas(brokers, random)))),
+        );
+        drop(admin.reassign_partitions(&moves).await);
+        let longest = random.pick(&[20_000, 200_000, 1_000_000]);
+        client.io.sleep(random.micros(0..=longest)).await;
+    }
+}
+
+/// Two to four brokers, which may be down.
+fn random_replicas(brokers: usize, random: &mut SimRandom) -> Vec<i32> {
+    let mut ids = Vec::from_iter((1..).take(brokers));
+    (0..brokers.min(random.pick(&[2, 3, 3, 4])))
+        .map(|_| ids.swap_remove(random.index(ids.len())))
+        .collect()
+}
