@@ -340,6 +340,9 @@ impl fmt::Display for WorkloadEvent {
                 f,
                 "an unclean election may lose {partition} from offset {offset} on"
             ),
+            Self::ReplicaRotted { partition } => {
+                write!(f, "bits have flipped in a replica of {partition}")
+            }
             Self::LogCut => write!(f, "recovery truncated a log"),
             Self::DamageTold { partition, how } => match partition {
                 Some(partition) => write!(f, "damage in {partition} reported: {how}"),

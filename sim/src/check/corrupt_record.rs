@@ -9,6 +9,7 @@ pub(super) const PROMISE: &str =
 
 pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
     let mut damaged = false;
+    let mut rotted = Vec::new();
     let mut changed = Vec::new();
     for (index, work) in history.work.iter().enumerate() {
         match work {
@@ -30,6 +31,14 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
                 changed.push(Finding::new(detail).seen(index));
             }
             WorkloadEvent::Damaged { .. } => damaged = true,
+            WorkloadEvent::ReplicaRotted { partition } => rotted.push(partition),
+            // By then the operator has removed the replica.
+            WorkloadEvent::FinalStart { .. } => rotted.clear(),
+            // As in Kafka, the broker serves stored batches unchanged, and the client verifies them.
+            WorkloadEvent::DamageTold {
+                partition: Some(partition),
+                ..
+            } if rotted.contains(&partition) => {}
             WorkloadEvent::DamageTold { partition, how } if !damaged => {
                 let location = partition
                     .as_ref()

@@ -11,6 +11,7 @@
 //! * A report for one partition exempts that partition, and a report without a partition exempts
 //!   all. Either waives liveness too: a producer cannot write to a partition that is permanently
 //!   offline.
+//! * After bit rot in known partitions, a truncation exempts only those.
 //! * A corrupt record (bytes that no producer wrote, under a valid checksum) is never exempt.
 //!   Neither are the other invariants in `NEVER_EXEMPT`, since record loss cannot explain their
 //!   violation.
@@ -41,9 +42,18 @@ struct ReportedDamage<'a> {
 fn reported<'a>(work: &[&'a WorkloadEvent]) -> ReportedDamage<'a> {
     let mut reported = ReportedDamage::default();
     let mut injected = false;
+    // The user partitions that faults have damaged, and the number of other faults.
+    let (mut rotted, mut elsewhere) = (Vec::new(), 0);
     for event in work {
         match event {
-            WorkloadEvent::Damaged { .. } => injected = true,
+            WorkloadEvent::Damaged { .. } => (injected, elsewhere) = (true, elsewhere + 1),
+            WorkloadEvent::ReplicaRotted { partition }
+                if injected && !partition.topic.starts_with("__") =>
+            {
+                rotted.push(partition);
+                elsewhere -= 1;
+            }
+            WorkloadEvent::LogCut if elsewhere == 0 => reported.partitions.extend(&rotted),
             WorkloadEvent::LogCut
             | WorkloadEvent::DamageTold {
                 partition: None, ..
@@ -111,6 +121,18 @@ mod tests {
         assert!(lost(vec![reported(Some(0))]).is_empty());
         assert!(lost(vec![reported(None)]).is_empty());
         assert!(lost(vec![WorkloadEvent::LogCut]).is_empty());
+        let rotted = |index| WorkloadEvent::ReplicaRotted {
+            partition: topic_partition(index),
+        };
+        assert!(lost(vec![rotted(0), WorkloadEvent::LogCut]).is_empty());
+        assert_eq!(lost(vec![rotted(1), WorkloadEvent::LogCut]), ["lost_write"]);
+        assert_eq!(
+            violated(
+                vec![acknowledged(0, 0), rotted(0), reported(Some(0))],
+                log(&[])
+            ),
+            ["lost_write"]
+        );
     }
 
     #[test]

@@ -520,6 +520,11 @@ pub enum WorkloadEvent {
         /// The committed offset, or -1.
         offset: i64,
     },
+    /// Bits have flipped in one replica's files. This alone excuses no loss.
+    ReplicaRotted {
+        /// The partition concerned.
+        partition: TopicPartition,
+    },
     /// A replica outside the ISR became leader, as the topic or the operator allowed.
     UncleanElection {
         /// The partition concerned.
@@ -576,6 +581,7 @@ impl WorkloadEvent {
             | Self::Again { partition, .. }
             | Self::AgainEnd { partition, .. }
             | Self::Unwanted { partition, .. }
+            | Self::ReplicaRotted { partition }
             | Self::UncleanElection { partition, .. }
             | Self::NewsKnown { partition, .. } => Some(partition),
             Self::DamageTold { partition, .. } => partition.as_ref(),

@@ -25,6 +25,7 @@ impl Scenario {
         self.cluster.upgraded = !self.is_cluster()
             && self.queue_topic().is_none()
             && self.transaction_topics().is_empty()
+            && !self.cluster.config.contains_key("log.dirs")
             && random.chance(1, 8);
         let during = |random: &mut SimRandom| {
             millis(random.within(500..=self.workload.duration.0.as_millis() as u64 - 1))

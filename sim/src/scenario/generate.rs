@@ -203,7 +203,7 @@ impl Scenario {
     /// Randomly enables further features:
     ///
     /// - two log directories, or a disk space reserve, as in production;
-    /// - an idle metadata log, or a coordinator that loads one batch at a time;
+    /// - a coordinator that loads one batch at a time;
     /// - record timestamps up to 25 hours old, which is longer than the producer id expiration;
     /// - static group membership, or transactions.
     fn add_random_features(&mut self, random: &mut SimRandom) {
@@ -216,10 +216,6 @@ impl Scenario {
         }
         if random.chance(1, 6) {
             set("ottla.reserve.bytes", "100000");
-        }
-        if random.chance(1, 4) {
-            // Otherwise a steady stream of records hides a wait for the next record.
-            set("metadata.max.idle.interval.ms", "0");
         }
         if random.chance(1, 4) {
             set("offsets.load.buffer.size", "1");

@@ -427,8 +427,8 @@ impl MemberRecorder {
         partition
     }
 
-    /// Records a corrupt batch that reached the application, which a broker must never serve. An
-    /// error response from the broker is correct and is ignored.
+    /// Records a corrupt batch that reached the application. An error response from the broker is
+    /// correct and is ignored.
     fn failed(&self, error: &ConsumerError) {
         if let ConsumerError::Corrupt {
             partition,
@@ -438,6 +438,10 @@ impl MemberRecorder {
         } = error
             && *fault != BatchFault::Refused
         {
+            if matches!(fault, BatchFault::Batch(_)) {
+                let (partition, how) = (Some(self.partition(partition)), error.to_string());
+                return self.work(WorkloadEvent::DamageTold { partition, how });
+            }
             self.work(WorkloadEvent::Read {
                 consumer: self.consumer,
                 partition: self.partition(partition),

@@ -3,7 +3,12 @@
 use std::path::Path;
 
 use super::Harness;
-use crate::{effects, ground_truth, scenario::Fault};
+use crate::{
+    effects,
+    event::{TopicPartition, WorkloadEvent},
+    ground_truth,
+    scenario::Fault,
+};
 
 /// Log segments by default, because consumers would see their corruption.
 const FILES: &str = ".log";
@@ -38,6 +43,7 @@ impl Harness {
         self.record_fault(fault, &format!("of {dir} at offsets {flipped:?}"));
         effects::add("bit", flipped.len() as u64);
         ground_truth::with(|it| it.set_rotten(node.id(), dir, true));
+        self.record_rot(fault, dir);
         clock.sleep(fault.lasts.0).await;
         let _up = server.lifecycle_lock().lock().await;
         self.stop_server(server).await;
@@ -58,6 +64,21 @@ impl Harness {
         server.start();
     }
 
+    fn record_rot(&self, fault: &Fault, dir: &str) {
+        if let Some((topic, index)) = dir.rsplit_once('-')
+            && let Ok(partition) = index.parse()
+        {
+            let partition = TopicPartition {
+                topic: topic.into(),
+                partition,
+            };
+            self.world().recorder().work(
+                self.node(&fault.node).id(),
+                WorkloadEvent::ReplicaRotted { partition },
+            );
+        }
+    }
+
     pub(super) fn rot(&self, fault: &Fault) {
         let files = fault.with.files.as_deref().unwrap_or(FILES);
         let flipped = self
@@ -70,6 +91,7 @@ impl Harness {
             self.record_fault(fault, &format!("of bit {bit} of {path}"));
             effects::add("bit", 1);
             self.record_possible_loss(what);
+            self.record_rot(fault, path.rsplit('/').nth(1).unwrap_or_default());
         }
     }
 }

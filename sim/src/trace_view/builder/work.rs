@@ -70,6 +70,7 @@ impl ViewBuilder<'_> {
             | WorkloadEvent::LeaderKnown { partition, .. }
             | WorkloadEvent::InSyncKnown { partition, .. }
             | WorkloadEvent::Unwanted { partition, .. }
+            | WorkloadEvent::ReplicaRotted { partition }
             | WorkloadEvent::UncleanElection { partition, .. }
             | WorkloadEvent::NewsKnown { partition, .. }
             | WorkloadEvent::DamageTold {
