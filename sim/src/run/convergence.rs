@@ -4,7 +4,7 @@
 //! reassignments must complete. If leader balancing is enabled, each partition must be led by its
 //! preferred replica.
 
-use std::{cell::RefCell, collections::BTreeMap, sync::Arc, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use ottla_client::{
     Partition, Topic,
@@ -13,7 +13,7 @@ use ottla_client::{
 
 use super::harness::Harness;
 use crate::{
-    event::{Replica, TopicPartition, WorkloadEvent, first_divergence},
+    event::{Replica, TopicPartition, WorkloadEvent, batches, first_divergence},
     ground_truth,
     io::SimIo,
     workload::consumer,
@@ -155,7 +155,7 @@ impl Harness {
         let mut seen = 0;
         while seen < HEALTHY_RESPONSES {
             if clock.now() > unclean_election_at {
-                self.elect_after_mistake(&admin).await;
+                self.elect_where_undecided(&admin).await;
                 self.elect_unclean_after_wipe(&admin).await;
             }
             let topics = admin.list_topics().await.unwrap_or_default();
@@ -190,9 +190,9 @@ impl Harness {
         }
     }
 
-    /// Requests an unclean election where a mishandled leader could have committed records alone.
-    /// It has not, so no loss is excused.
-    async fn elect_after_mistake(&self, admin: &Admin<SimIo>) {
+    /// Requests an unclean election where the controller cannot rule out a commit: by a mishandled
+    /// leader alone, or of a diverging tail. There was none, so no loss is excused.
+    async fn elect_where_undecided(&self, admin: &Admin<SimIo>) {
         for topic in admin.list_topics().await.unwrap_or_default() {
             let mut listed = self.scenario().topics.iter();
             let listed = listed.find(|it| it.name == *topic.name);
@@ -202,6 +202,7 @@ impl Harness {
                 let waits = ground_truth::with(|it| it.awaits_mishandled_leader(&name.to_string()));
                 if waits == Some(true)
                     && (one.replicas.len() == 1 || min_isr.is_some_and(|it| it == "1"))
+                    || self.has_shared_diverging_tail(&name.to_string(), &one.replicas)
                 {
                     // The caller's loop retries on failure.
                     let _ = admin
@@ -210,6 +211,37 @@ impl Harness {
                 }
             }
         }
+    }
+
+    /// Whether two replicas end with records that a third has replaced in a later epoch. If that
+    /// one's disk were an older copy, the two could have committed them since.
+    fn has_shared_diverging_tail(&self, dir: &str, replicas: &[i32]) -> bool {
+        let last_epoch = |id: &i32| {
+            let mut last: Option<(i32, Range<i64>)> = None;
+            self.servers()[*id as usize - 1]
+                .node()
+                .disk()
+                .visit_segments(dir, 0, |segment| {
+                    for (header, _) in batches(segment) {
+                        let same = last
+                            .take()
+                            .filter(|it| it.0 == header.partition_leader_epoch);
+                        last = Some((
+                            header.partition_leader_epoch,
+                            same.map_or(header.base_offset, |it| it.1.start)..header.next_offset(),
+                        ));
+                    }
+                });
+            last
+        };
+        let tails = Vec::from_iter(replicas.iter().filter_map(last_epoch));
+        tails.iter().any(|(epoch, offsets)| {
+            tails
+                .iter()
+                .filter(|it| it.0 < *epoch && it.1.end > offsets.start)
+                .count()
+                > 1
+        })
     }
 
     /// Requests an unclean election for partitions that wait for a lost disk.

@@ -3,6 +3,7 @@
 #![cfg(madsim)]
 #![expect(clippy::unwrap_used, reason = "it is a test")]
 
+mod schedule;
 mod strict;
 
 use std::{
