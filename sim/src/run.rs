@@ -233,12 +233,7 @@ fn check_run(
     let count = |select: fn(&WorkloadEvent) -> bool| {
         recording.work().filter(|work| select(work)).count() as u64
     };
-    // The final checks' own records count only where a group consumes them.
-    let is_counted = |work: &&WorkloadEvent| {
-        matches!(work, WorkloadEvent::Acknowledged { record, .. }
-            if scenario.workload.members > 0 || !PROBE_PRODUCERS.contains(&record.producer))
-    };
-    let acknowledged = recording.work().filter(is_counted).count() as u64;
+    let acknowledged = count_acknowledged(&recording, scenario);
     if acknowledged < scenario.expect.acknowledged_min {
         let minimum = scenario.expect.acknowledged_min;
         let detail =
@@ -285,6 +280,15 @@ fn check_run(
             .keeps_all()
             .then(|| std::mem::take(&mut *recording)),
     }
+}
+
+fn count_acknowledged(recording: &Recording, scenario: &Scenario) -> u64 {
+    // The final checks' own records count only where a group consumes them.
+    let is_counted = |work: &&WorkloadEvent| {
+        matches!(work, WorkloadEvent::Acknowledged { record, .. }
+            if scenario.workload.members > 0 || !PROBE_PRODUCERS.contains(&record.producer))
+    };
+    recording.work().filter(is_counted).count() as u64
 }
 
 /// The violations from during the run, each with the number of workload events before it.

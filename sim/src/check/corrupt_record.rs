@@ -34,7 +34,7 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
             WorkloadEvent::ReplicaRotted { partition } => rotted.push(partition),
             // By then the operator has removed the replica.
             WorkloadEvent::FinalStart { .. } => rotted.clear(),
-            // As in Kafka, the broker serves stored batches unchanged, and the client verifies them.
+            // As in Kafka, only the client verifies a fetched batch.
             WorkloadEvent::DamageTold {
                 partition: Some(partition),
                 ..

@@ -138,7 +138,7 @@ impl DiskState {
 }
 
 impl super::DiskDevice {
-    /// Flips a bit in the records of a batch of `dir` below the offset `end`, and returns the batch's
+    /// Flips a bit in the records of a batch of `dir` below the offset `end`, and returns its
     /// base offset.
     pub(crate) fn rot_record(&self, dir: &str, end: i64) -> Option<i64> {
         let (mut state, mut found) = (self.lock(), Vec::new());

@@ -321,6 +321,13 @@ impl GroundTruth {
                 || losses.are_intact(&["__transaction_state"]))
     }
 
+    /// Whether the ELR of the partition in this directory has a member.
+    pub(crate) fn has_eligible_replica(&self, dir: &str) -> bool {
+        self.partitions
+            .values()
+            .any(|(name, it)| name == dir && !it.eligible_leader_replicas.is_empty())
+    }
+
     /// Whether it is correct that the partition in this directory waits for an unclean election:
     /// a replaced disk had a replica, and no other replica is in the ISR or the ELR.
     pub(crate) fn needs_unclean_election(&self, dir: &str) -> bool {

@@ -46,6 +46,21 @@ impl GroundTruth {
         epochs.next().filter(|first| epochs.all(|it| it == *first))
     }
 
+    /// Compares every replica now, however little it has changed.
+    pub(crate) fn check_all_replicas(&mut self) {
+        self.compared.clear();
+        for id in (1..).take(self.cluster.servers.len()) {
+            for handle in self
+                .cluster
+                .running(id)
+                .iter()
+                .flat_map(|it| it.storage.iter())
+            {
+                self.check_replica(id, &handle);
+            }
+        }
+    }
+
     /// Updates the model from a replica that has changed, and checks the replica.
     pub(super) fn check_replica(&mut self, id: i32, handle: &Handle) -> Option<()> {
         let key = (handle.topic_id(), handle.name().partition);
@@ -71,6 +86,7 @@ impl GroundTruth {
         }
         let end = offsets.log_end;
         let is_comparable = !log.has_gap
+            && end > 0
             && end == offsets.high_watermark
             && end <= log.end
             && handle.first_lost_offset().is_none();

@@ -216,6 +216,9 @@ impl Harness {
     /// Whether two replicas end with records that a third has replaced in a later epoch. If that
     /// one's disk were an older copy, the two could have committed them since.
     fn has_shared_diverging_tail(&self, dir: &str, replicas: &[i32]) -> bool {
+        if ground_truth::with(|it| it.has_eligible_replica(dir)) != Some(false) {
+            return false;
+        }
         let last_epoch = |id: &i32| {
             let mut last: Option<(i32, Range<i64>)> = None;
             self.servers()[*id as usize - 1]

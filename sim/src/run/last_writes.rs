@@ -51,7 +51,10 @@ impl Harness {
         let (mut partitions, others) = (self.all_partitions(), self.partitions());
         partitions
             .retain(|it| !others.contains(it) && it.name() != OUTPUT && is_selected(it.name()));
-        if partitions.is_empty() || self.expects_damage() {
+        if partitions.is_empty()
+            || self.expects_damage()
+            || self.scenario().write_restriction().is_some()
+        {
             return;
         }
         let builder = Producer::builder(self.checker_node().start(), [self.bootstrap()]);

@@ -59,6 +59,7 @@ impl Harness {
 
     /// The cluster must be idle.
     pub(super) async fn check_replica_files(&self) {
+        ground_truth::with(|it| it.check_all_replicas());
         let now = ground_truth::with(|it| it.slowest_clock()).unwrap_or(0);
         let replicas = ground_truth::with(|it| it.replicas()).filter(|_| !self.expects_damage());
         for (dir, id) in replicas.unwrap_or_default() {

@@ -62,6 +62,14 @@ impl Harness {
             it.has_intact_transactions()
                 .then(|| it.ledger.unanswered.clone())
         });
+        let ids = ids.filter(|_| self.scenario().write_restriction().is_none());
+        let limits = self
+            .scenario()
+            .broker_values("transaction.max.timeout.ms")
+            .filter_map(|it| it.parse().ok());
+        let timeout = limits
+            .map(Duration::from_millis)
+            .fold(COMPLETION_TIMEOUT, Duration::min);
         let client = ModelClient {
             io: self.checker_node().start(),
             recorder: recorder.clone(),
@@ -74,7 +82,7 @@ impl Harness {
             ids.flatten()
                 .unwrap_or_default()
                 .into_keys()
-                .map(|id| transactional::commit_once(&client, id)),
+                .map(|id| transactional::commit_once(&client, id, timeout)),
         )
         .await;
         if !self.wait_for_transactions(false).await {

@@ -33,7 +33,10 @@ pub(crate) fn configure_producer(
     for (key, value) in settings {
         match key.as_str() {
             "batch.size" => config.batch_size = positive(key, value)? as usize,
-            "compression.type" => config.compression = parse(key, value)?,
+            "compression.type" => {
+                config.compression = parse(key, value)
+                    .map_err(|it| it + "; expected none, gzip, snappy, lz4 or zstd")?
+            }
             "delivery.timeout.ms" => config.delivery_timeout = timeout(key, value)?,
             "linger.ms" => config.linger = Duration::from_millis(parse::<u32>(key, value)?.into()),
             "request.timeout.ms" => config.client.request_timeout = timeout(key, value)?,

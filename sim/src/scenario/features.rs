@@ -35,7 +35,7 @@ impl Scenario {
             self.schedule.insert(
                 "producer2".to_owned(),
                 Period {
-                    from: one.min(other),
+                    from: Span(one.min(other).0 - millis(100).0),
                     until: Some(one.max(other)),
                 },
             );
@@ -56,6 +56,19 @@ impl Scenario {
                 },
             );
         }
+        if random.chance(4, 5) {
+            // Otherwise a run with a deleted replica ends with an idle minute.
+            self.cluster
+                .config
+                .insert("log.segment.delete.delay.ms".to_owned(), "2000".to_owned());
+        }
+        if random.chance(1, 8) {
+            self.topics.push(super::Topic {
+                name: "metrics".to_owned(),
+                partitions: 1,
+                ..self.topics[0].clone()
+            });
+        }
         // Only in the short runs, which are three quarters of all.
         if !self.expect.idle_checks && random.chance(1, 15) {
             self.topics[0].partitions = MANY_PARTITIONS;
@@ -71,11 +84,22 @@ impl Scenario {
             .faults
             .iter()
             .find(|it| it.fault == FaultKind::Wipe && it.when.is_none());
-        let Some(wipe) = wipe.filter(|_| random.chance(1, 2)).cloned() else {
+        let Some(wipe) = wipe.filter(|_| random.chance(3, 4)).cloned() else {
             return;
         };
-        let mut others = self.cluster.names();
-        others.retain(|it| *it != wipe.node);
+        let members = self.cluster.members();
+        let is_voter = members
+            .iter()
+            .any(|it| it.name == wipe.node && it.is_controller);
+        let peers = members.into_iter().filter(|it| {
+            it.name != wipe.node
+                && if is_voter {
+                    it.is_controller
+                } else {
+                    it.is_broker
+                }
+        });
+        let mut others = Vec::from_iter(peers.map(|it| it.name));
         let lag = Span(millis(random.within(1_000..=4_000)).0.min(wipe.at.0));
         let absence = Span(wipe.lasts.0 + millis(random.within(1_000..=6_000)).0);
         for (at, lasts) in [(Span(wipe.at.0 - lag.0), lag), (wipe.at, absence)]

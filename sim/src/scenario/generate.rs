@@ -254,7 +254,7 @@ impl Scenario {
         let can_wipe_voter = voters.count() > 2;
         let brokers = members.filter(|member| can_wipe_voter || !member.is_controller);
         let brokers: Vec<String> = brokers.map(|member| member.name).collect();
-        let loses_a_disk = random.chance(1, 6);
+        let loses_a_disk = random.chance(1, 4);
         if loses_a_disk && !brokers.is_empty() {
             scenario.faults = vec![Fault {
                 at: Span(Duration::from_millis(random.within(1_000..=6_000))),

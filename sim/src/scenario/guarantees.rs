@@ -1,6 +1,6 @@
 //! What a scenario's settings promise, as far as the checks need to know.
 
-use super::{Scenario, Topic};
+use super::{FaultKind, Scenario, Topic, target};
 
 pub(crate) const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
 pub(super) const FLUSH_MESSAGES: &str = "flush.messages";
@@ -8,6 +8,11 @@ const MIN_ISR: &str = "min.insync.replicas";
 
 /// Half of the default of `producer.id.expiration.ms`: one clock can be behind and another ahead.
 const HALF_A_DAY_MS: u64 = 12 * 3_600_000;
+
+/// A batch of the final checks is smaller than this.
+const PROBE_BYTES_MAX: u64 = 400;
+/// A workload can fill a smaller disk for good.
+const AMPLE_DISK_BYTES: u64 = 64 << 20;
 
 impl Scenario {
     /// Every value that a broker key has during the run.
@@ -67,6 +72,79 @@ impl Scenario {
         !self.expect.damaged
             && !self.topics.iter().any(is_weakened)
             && self.broker_values(UNCLEAN_ELECTION).next().is_none()
+    }
+
+    /// A setting with which a healthy cluster can reject the writes of the final checks.
+    pub(crate) fn write_restriction(&self) -> Option<&'static str> {
+        let has_less = |topic_key, broker_key, least: u64| {
+            let of_topics = self
+                .topics
+                .iter()
+                .filter_map(|it| it.config.get::<str>(topic_key))
+                .map(String::as_str);
+            of_topics
+                .chain(self.broker_values(broker_key))
+                .any(|it| it.parse().is_ok_and(|it: u64| it < least))
+                .then_some(topic_key)
+        };
+        let lag_ms = if self.has_clock_faults() {
+            HALF_A_DAY_MS
+        } else {
+            1_000
+        };
+        has_less("max.message.bytes", "message.max.bytes", PROBE_BYTES_MAX)
+            .or(has_less(
+                "message.timestamp.before.max.ms",
+                "log.message.timestamp.before.max.ms",
+                lag_ms,
+            ))
+            .or(has_less(
+                "message.timestamp.after.max.ms",
+                "log.message.timestamp.after.max.ms",
+                lag_ms,
+            ))
+            .or(self
+                .broker_values("log.cleanup.policy")
+                .any(|it| it.contains("compact"))
+                .then_some("log.cleanup.policy"))
+            .or((self.cluster.disk_bytes < AMPLE_DISK_BYTES).then_some("disk_bytes"))
+    }
+
+    /// Whether the copiers can write, and retention deletes none of their input.
+    pub(crate) fn expects_complete_copies(&self) -> bool {
+        let mut limits = [
+            "log.retention.ms",
+            "log.retention.minutes",
+            "log.retention.bytes",
+        ]
+        .into_iter()
+        .flat_map(|it| self.broker_values(it));
+        self.workload.copiers > 0
+            && self.write_restriction().is_none()
+            && limits.all(|it| it == "-1")
+    }
+
+    /// Whether other nodes hold the records and the metadata of each disk that a fault replaces.
+    pub(super) fn survives_wipes(&self) -> bool {
+        let members = self.cluster.members();
+        let spares_voters = |node: &str| match node {
+            target::NODE => !members.iter().any(|it| it.is_broker && it.is_controller),
+            _ => members
+                .iter()
+                .any(|it| it.name == node && !it.is_controller),
+        };
+        let has_spare_voter = members.iter().filter(|it| it.is_controller).count() > 2;
+        let wipes = Vec::from_iter(self.faults.iter().filter(|it| it.fault == FaultKind::Wipe));
+        self.cluster.brokers > 1
+            && self.topics.iter().all(|it| it.replicas != Some(1))
+            && self
+                .fault_kinds()
+                .filter(|it| *it == FaultKind::Wipe)
+                .count()
+                == 1
+            && wipes
+                .iter()
+                .any(|it| has_spare_voter || spares_voters(&it.node))
     }
 
     /// Whether a broker may forget an idle producer within the run.

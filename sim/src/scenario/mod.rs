@@ -213,7 +213,7 @@ impl Scenario {
             .map_err(ScenarioError::Cluster)?;
         self.check_topics().map_err(ScenarioError::Workload)?;
         self.check_schedule()
-            .map_err(|it| ScenarioError::Table("schedule", it))?;
+            .map_err(|it| ScenarioError::Table("schedule", it.1))?;
         self.workload
             .check_client_settings()
             .map_err(|(table, it)| ScenarioError::Table(table, it))?;
@@ -238,9 +238,8 @@ impl Scenario {
         }
         let chaos = self.chaos.iter().flat_map(|chaos| &chaos.kinds);
         let mut kinds = self.faults.iter().map(|fault| &fault.fault).chain(chaos);
-        // In a cluster a wipe loses no data: other nodes have replicas, and the disk is recognized as
-        // new.
-        let is_redundant = self.cluster.dynamic_quorum || self.cluster.brokers > 1;
+        // In a cluster a wipe loses no data: other nodes have replicas, and recognize the new disk.
+        let is_redundant = self.cluster.dynamic_quorum || self.survives_wipes();
         let is_damage = |kind: &FaultKind| match kind {
             FaultKind::Wipe => !is_redundant,
             FaultKind::BitRot => self.cluster.brokers < 3,

@@ -68,6 +68,12 @@ impl Review {
                 &["faults", &index, "with", "config"],
                 &fault.with.config,
             );
+            if fault.at > scenario.workload.duration {
+                review.warn(
+                    &["faults", &index, "at"],
+                    "the fault starts after workload.duration, and prolongs the workload",
+                );
+            }
             if fault.with.peers.contains(&fault.node) {
                 let text = format!(
                     "peers has {} itself, which cuts it off from all nodes; expected other nodes",
@@ -82,6 +88,7 @@ impl Review {
             review.warn(&["buggify"], "[buggify] forces no choice");
         }
         review.expectations(scenario);
+        review.clients(scenario);
         review
     }
 
@@ -126,7 +133,18 @@ impl Review {
     }
 
     fn topic(&mut self, scenario: &Scenario, index: usize, topic: &Topic) {
-        let (name, brokers, position) = (&topic.name, scenario.cluster.brokers, index.to_string());
+        let added = scenario
+            .cluster
+            .names()
+            .into_iter()
+            .skip(1)
+            .filter(|it| scenario.schedule.contains_key(it))
+            .count();
+        let (name, brokers, position) = (
+            &topic.name,
+            scenario.cluster.brokers.saturating_sub(added as u32),
+            index.to_string(),
+        );
         let remark = |keys: &[&str], text: String| {
             Remark::new(
                 &[&["topics", &*position], keys].concat(),
@@ -164,6 +182,47 @@ impl Review {
             // The broker creates the topic, but no client writes to it.
             -1 => self.warnings.push(remark(&["partitions"], text)),
             _ => reject(&["partitions"], text),
+        }
+    }
+
+    fn clients(&mut self, scenario: &Scenario) {
+        let workload = &scenario.workload;
+        if let Err((node, why)) = scenario.check_schedule() {
+            self.errors.push(Remark::new(&["schedule", node], why));
+        }
+        if let Err((table, why)) = workload.check_client_settings() {
+            self.errors.push(Remark::new(
+                &Vec::from_iter(table.split('.')),
+                format!("{table}: {why}"),
+            ));
+        }
+        let millis =
+            |config: &BTreeMap<String, String>, key: &str| config.get(key)?.parse::<u64>().ok();
+        let key = "group.min.session.timeout.ms";
+        if let Some(least) =
+            millis(&scenario.cluster.config, key).or(millis(&settings::base_settings(""), key))
+            && millis(&workload.member_config, "session.timeout.ms").is_some_and(|it| it < least)
+        {
+            self.errors.push(Remark::new(
+                &["workload", "member_config"],
+                format!("session.timeout.ms is below {key}, which is {least}"),
+            ));
+        }
+        if workload.transactional_sharers && workload.sharers == 0 {
+            self.warn(
+                &["workload", "transactional_sharers"],
+                "transactional_sharers has no effect without sharers",
+            );
+        }
+        if workload.operators > 0
+            && scenario.cluster.brokers < 2
+            && scenario.cluster.release.is_none()
+            && !scenario.cluster.upgraded
+        {
+            self.warn(
+                &["workload", "operators"],
+                "operators need a second broker or an older release",
+            );
         }
     }
 

@@ -17,7 +17,8 @@ pub struct Period {
 }
 
 impl Scenario {
-    pub(super) fn check_schedule(&self) -> Result<(), String> {
+    /// The error has the name of the node.
+    pub(super) fn check_schedule(&self) -> Result<(), (&str, String)> {
         let (members, nodes) = (self.cluster.members(), self.node_names());
         for (name, period) in &self.schedule {
             let server = members.iter().position(|it| it.name == *name);
@@ -34,10 +35,10 @@ impl Scenario {
                 _ if period.until.unwrap_or(period.from) >= self.workload.duration => {
                     "starts or stops after `workload.duration`"
                 }
-                _ if period.until.is_some_and(|it| it < period.from) => "stops before it starts",
+                _ if period.until.is_some_and(|it| it <= period.from) => "stops before it starts",
                 _ => continue,
             };
-            return Err(format!("{name:?} {problem}"));
+            return Err((name, format!("{name:?} {problem}")));
         }
         Ok(())
     }

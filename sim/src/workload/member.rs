@@ -438,7 +438,10 @@ impl MemberRecorder {
         } = error
             && *fault != BatchFault::Refused
         {
-            if matches!(fault, BatchFault::Batch(_)) {
+            // After other damage, such a report would exempt the partition.
+            let is_undamaged =
+                crate::ground_truth::with(|it| it.losses().is_damaged) == Some(false);
+            if matches!(fault, BatchFault::Batch(_)) && is_undamaged {
                 let (partition, how) = (Some(self.partition(partition)), error.to_string());
                 return self.work(WorkloadEvent::DamageTold { partition, how });
             }

@@ -184,6 +184,11 @@ impl RawClient {
         self.current as i32 + 1
     }
 
+    /// The number of requests that were written to a connection.
+    pub(super) fn requests_sent(&self) -> i32 {
+        self.correlation
+    }
+
     pub(super) fn has_one_broker(&self) -> bool {
         self.brokers.len() == 1
     }

@@ -342,38 +342,41 @@ impl SessionConsumer {
                         return Err(error);
                     }
                 }
-                let from = self.positions.get(&partition).copied().unwrap_or(0);
-                let mut page = Page::at(from);
-                let bytes = data.records.clone().unwrap_or_default();
-                raw::read(bytes, &partition, &mut page);
-                if let Some(event) = page.unrequested_batch_event(&partition, from) {
-                    self.recorder.work(self.node, event);
-                }
-                if let Some(how) = page.damage {
-                    let partition = Some(partition.clone());
-                    self.recorder
-                        .work(self.node, WorkloadEvent::DamageTold { partition, how });
-                }
-                let next = page.next_offset;
-                for fetched in page.records {
-                    self.recorder.work(
-                        self.node,
-                        WorkloadEvent::Read {
-                            consumer: self.plan.number,
-                            partition: partition.clone(),
-                            offset: fetched.offset,
-                            contents: fetched.contents,
-                        },
-                    );
-                }
-                if next > from {
-                    self.progress.reached(&partition, next);
-                    self.positions.insert(partition.clone(), next);
-                    self.changed.insert(partition);
-                }
+                self.on_records(partition, data.records.clone().unwrap_or_default());
             }
         }
         Ok(())
+    }
+
+    fn on_records(&mut self, partition: TopicPartition, bytes: bytes::Bytes) {
+        let from = self.positions.get(&partition).copied().unwrap_or(0);
+        let mut page = Page::at(from);
+        raw::read(bytes, &partition, &mut page);
+        if let Some(event) = page.unrequested_batch_event(&partition, from) {
+            self.recorder.work(self.node, event);
+        }
+        if let Some(how) = page.damage {
+            let partition = Some(partition.clone());
+            self.recorder
+                .work(self.node, WorkloadEvent::DamageTold { partition, how });
+        }
+        let next = page.next_offset;
+        for fetched in page.records {
+            self.recorder.work(
+                self.node,
+                WorkloadEvent::Read {
+                    consumer: self.plan.number,
+                    partition: partition.clone(),
+                    offset: fetched.offset,
+                    contents: fetched.contents,
+                },
+            );
+        }
+        if next > from {
+            self.progress.reached(&partition, next);
+            self.positions.insert(partition.clone(), next);
+            self.changed.insert(partition);
+        }
     }
 
     fn record_known_offsets(&self) {

@@ -69,8 +69,27 @@ fn impossible_period_or_setting_is_rejected() {
             "no such client",
         ),
         ("cluster = { brokers = 2, upgraded = true }", "single node"),
+        (
+            "cluster.brokers = 2\nfaults = [{ at = '1s', fault = 'wipe', node = 'broker1' }]",
+            "damaged = true",
+        ),
     ] {
         let (status, text) = dir.sim(&["run", &dir.file("s.toml", &scenario(rest))]);
         assert!(status == Some(2) && text.contains(part), "{rest}: {text}");
+    }
+}
+
+#[test]
+fn final_checks_respect_the_limits_of_the_configuration() {
+    let dir = TestDir::new("limits");
+    let transactions = "workload.transactors = 1\nworkload.copiers = 1";
+    for (clients, limit) in [
+        (transactions, "'transaction.max.timeout.ms' = '5000'"),
+        ("", "'message.max.bytes' = '70'"),
+        ("", "'log.cleanup.policy' = 'compact'"),
+    ] {
+        let rest = format!("{clients}\ncluster.config.{limit}\nexpect.acknowledged_min = 0");
+        let (status, text) = dir.sim(&["run", &dir.file("s.toml", &scenario(&rest))]);
+        assert_eq!(status, Some(0), "{rest}: {text}");
     }
 }

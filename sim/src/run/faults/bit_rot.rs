@@ -41,7 +41,14 @@ impl Harness {
             return;
         }
         self.record_fault(fault, &format!("of {dir} at offsets {flipped:?}"));
-        effects::add("bit", flipped.len() as u64);
+        effects::add(
+            if dir.starts_with("__") {
+                "internal topic bit"
+            } else {
+                "bit"
+            },
+            flipped.len() as u64,
+        );
         ground_truth::with(|it| it.set_rotten(node.id(), dir, true));
         self.record_rot(fault, dir);
         clock.sleep(fault.lasts.0).await;

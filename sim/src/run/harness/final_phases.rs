@@ -82,7 +82,7 @@ impl Harness {
         }
         self.check_logs_are_synced().await;
         self.write_to_model_partitions(|_| true).await;
-        if self.workload().copiers > 0 {
+        if self.scenario().expects_complete_copies() {
             self.wait_for_transactions(true).await;
         }
         self.stops().copiers.send_replace(true);
@@ -122,6 +122,9 @@ impl Harness {
         if has_group && self.scenario().expect.idle_checks {
             self.check_group_stays_stable().await;
             self.record_idle_retention().await;
+        }
+        if self.scenario().write_restriction().is_some() {
+            return;
         }
         // A leader change would delay the probes.
         self.wait_for_reassignments().await;

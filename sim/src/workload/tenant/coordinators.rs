@@ -3,7 +3,7 @@
 
 use ottla_core::security::acl::{Operation, ResourceType};
 use ottla_wire::{
-    Uuid,
+    ErrorCode, Uuid,
     messages::{
         add_partitions_to_txn_request::AddPartitionsToTxnTopic,
         txn_offset_commit_request::TxnOffsetCommitRequestTopic, *,
@@ -22,16 +22,21 @@ impl Tenant {
             .allows(Operation::READ, ResourceType::GROUP, GROUP)
     }
 
-    pub(super) async fn probe_transactions(&self, session: &mut RawClient) -> Result<(), Abandon> {
-        let may_transact = self.model.allows(
+    fn may_transact(&self) -> bool {
+        self.model.allows(
             Operation::WRITE,
             ResourceType::TRANSACTIONAL_ID,
             TRANSACTIONAL_ID,
-        );
-        let may_on_topic = |operation| {
-            self.model
-                .allows(operation, ResourceType::TOPIC, &self.plan.topic)
-        };
+        )
+    }
+
+    fn may_on_topic(&self, operation: Operation) -> bool {
+        self.model
+            .allows(operation, ResourceType::TOPIC, &self.plan.topic)
+    }
+
+    pub(super) async fn probe_transactions(&self, session: &mut RawClient) -> Result<(), Abandon> {
+        let may_transact = self.may_transact();
         let (id, topic) = (
             || TRANSACTIONAL_ID.into(),
             || self.plan.topic.as_str().into(),
@@ -66,9 +71,18 @@ impl Tenant {
             .next();
         self.compare(
             "AddPartitionsToTxn",
-            Ok((may_transact && may_on_topic(Operation::WRITE), code)),
+            Ok((may_transact && self.may_on_topic(Operation::WRITE), code)),
         )?;
 
+        self.probe_commits(session).await
+    }
+
+    async fn probe_commits(&self, session: &mut RawClient) -> Result<(), Abandon> {
+        let may_transact = self.may_transact();
+        let (id, topic) = (
+            || TRANSACTIONAL_ID.into(),
+            || self.plan.topic.as_str().into(),
+        );
         let request = AddOffsetsToTxnRequest {
             transactional_id: id(),
             group_id: GROUP.into(),
@@ -100,7 +114,7 @@ impl Tenant {
         self.compare(
             "TxnOffsetCommit",
             Ok((
-                may_transact && self.may_join() && may_on_topic(Operation::READ),
+                may_transact && self.may_join() && self.may_on_topic(Operation::READ),
                 code,
             )),
         )?;
@@ -119,7 +133,10 @@ impl Tenant {
             ($request:ident, $version:literal, $($field:ident: $value:expr),*) => {
                 let request = $request { $($field: $value,)* ..Default::default() };
                 let code = self.call(session, &request, $version).await?.error_code;
-                self.compare(stringify!($request), Ok((self.may_join(), Some(code))))?;
+                // An older release lacks the feature.
+                if code != ErrorCode::UnsupportedVersion as i16 {
+                    self.compare(stringify!($request), Ok((self.may_join(), Some(code))))?;
+                }
             };
         }
         let group = || GROUP.into();

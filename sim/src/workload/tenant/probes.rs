@@ -50,8 +50,6 @@ impl Tenant {
             | GroupAuthorizationFailed
             | ClusterAuthorizationFailed
             | TransactionalIdAuthorizationFailed => true,
-            // The cluster lacks the feature.
-            UnsupportedVersion => return Ok(()),
             RequestTimedOut | NotController => return Err(Abandon),
             _ => false,
         };

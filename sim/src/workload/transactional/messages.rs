@@ -113,6 +113,23 @@ impl Connections {
     }
 }
 
+impl std::fmt::Display for Message {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.step {
+            Step::Produce(partition, _) => write!(f, "Produce({partition})")?,
+            step => write!(f, "{step:?}")?,
+        }
+        write!(
+            f,
+            " of {} (producer {}, epoch {}, transaction version {})",
+            self.id,
+            self.producer.id,
+            self.producer.epoch,
+            1 + u8::from(self.is_version_2)
+        )
+    }
+}
+
 impl Message {
     /// Whether the producer names software that the broker challenges. Every other one does.
     pub(super) fn is_challenged(&self) -> bool {
@@ -130,9 +147,11 @@ impl Message {
                     Step::End(_) | Step::AddPartitions(_) | Step::AddOffsets
                 );
         unanswered(&self.id, |it| *it += u32::from(is_unfenced));
-        let response = self.send_once(raw).await?;
-        unanswered(&self.id, |it| *it -= u32::from(is_unfenced));
-        Ok(response)
+        let sent_before = raw.requests_sent();
+        let response = self.send_once(raw).await;
+        let is_over = response.is_ok() || raw.requests_sent() == sent_before;
+        unanswered(&self.id, |it| *it -= u32::from(is_unfenced && is_over));
+        response
     }
 
     async fn send_once(&self, raw: &mut RawClient) -> Result<(i16, ProducerIdAndEpoch), RawError> {

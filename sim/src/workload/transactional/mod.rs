@@ -46,14 +46,12 @@ fn unanswered<T>(id: &str, update: impl FnOnce(&mut u32) -> T) -> Option<T> {
 }
 
 /// Commits one transaction as a new producer with this id. The faults must have ended.
-pub(crate) async fn commit_once(client: &ModelClient, id: String) {
+pub(crate) async fn commit_once(client: &ModelClient, id: String, timeout: Duration) {
     let name = format!("last-{id}-{}", client.number);
     let transact = async {
         let builder = Producer::builder(client.io.clone(), [&client.bootstrap])
             .client(short_timeouts("last"));
-        let mut producer = builder
-            .transactional(id.as_str(), Duration::from_secs(60))
-            .await?;
+        let mut producer = builder.transactional(id.as_str(), timeout).await?;
         producer
             .send(
                 Record::to(TABLE)

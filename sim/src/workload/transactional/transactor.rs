@@ -72,8 +72,13 @@ pub(crate) async fn run(plan: TransactionPlan, random: SimRandom, mut stop: watc
                     )
                 );
                 if plan.is_fault_free || is_fatal && !transactor.may_be_fenced() {
-                    plan.client
-                        .report(FAILED, format!("{:?}: {error}", transactor.sent.last()));
+                    plan.client.report(
+                        FAILED,
+                        format!(
+                            "{}: {error}",
+                            transactor.sent.last().unwrap_or(&transactor.sender)
+                        ),
+                    );
                 }
                 transactor.pause().await;
             }
