@@ -51,6 +51,21 @@ pub(super) struct Isr {
     backoff_until: Option<Instant>,
 }
 
+impl IsrChange {
+    /// The meaning of a response without an error, which has this partition epoch and ISR.
+    ///
+    /// A change that completes a reassignment also removes replicas. A leader that adopted its own
+    /// proposal would count those towards `min.insync.replicas`, and commit what the ELR lacks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn accepted_as(&self, version: i32, isr: &[i32]) -> IsrAnswer {
+        match isr.len() == self.isr.len() && self.isr.iter().all(|(id, _)| isr.contains(id)) {
+            true => IsrAnswer::Done { version },
+            false => IsrAnswer::Outdated,
+        }
+    }
+}
+
 impl Isr {
     pub(super) fn new(version: i32, members: Vec<i32>) -> Self {
         Self {

@@ -246,3 +246,19 @@ fn leader_that_has_deleted_all_records_reports_the_epoch_of_the_last_one() {
     world.run_until_idle();
     assert_eq!(reported(&world), [(1, 1)]);
 }
+
+#[test]
+fn proposal_is_adopted_only_if_the_controller_returns_its_isr() {
+    let change = IsrChange {
+        epoch: 0,
+        version: 1,
+        isr: [(1, 7), (2, 8), (3, 9)].into(),
+    };
+    assert_eq!(
+        change.accepted_as(2, &[3, 1, 2]),
+        IsrAnswer::Done { version: 2 }
+    );
+    for other in [&[1, 3][..], &[1, 2, 4], &[1, 2, 3, 4]] {
+        assert_eq!(change.accepted_as(2, other), IsrAnswer::Outdated);
+    }
+}

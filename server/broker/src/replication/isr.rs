@@ -79,7 +79,12 @@ impl IsrChanges {
             buggify::pause!(shared.io, LATE_ALTER_PARTITION);
             let results = match shared.metadata.controller.submit(request).await {
                 _ if buggify::REPEATED_ALTER_PARTITION.is_forced() => BTreeMap::new(),
-                Ok(Response::AlterPartition(response)) => results(&response),
+                Ok(Response::AlterPartition(response)) => {
+                    let sent = changes
+                        .iter()
+                        .filter_map(|(name, it)| Some(((*ids.get(name)?, name.partition), it)));
+                    results(&response, &sent.collect())
+                }
                 _ => BTreeMap::new(),
             };
             buggify::pause!(shared.io, LATE_ALTER_PARTITION_RESPONSE);
@@ -154,17 +159,21 @@ impl IsrChanges {
 }
 
 /// The controller's result for each partition. Partitions that must be retried are omitted.
-fn results(response: &AlterPartitionResponse) -> BTreeMap<(Uuid, i32), IsrAnswer> {
+fn results(
+    response: &AlterPartitionResponse,
+    sent: &BTreeMap<(Uuid, i32), &IsrChange>,
+) -> BTreeMap<(Uuid, i32), IsrAnswer> {
     let mut results = BTreeMap::new();
     if response.error_code != ErrorCode::None as i16 {
         return results;
     }
     for topic in &response.topics {
         for partition in &topic.partitions {
+            let Some(change) = sent.get(&(topic.topic_id, partition.partition_index)) else {
+                continue;
+            };
             let result = match ErrorCode::from(partition.error_code) {
-                ErrorCode::None => IsrAnswer::Done {
-                    version: partition.partition_epoch,
-                },
+                ErrorCode::None => change.accepted_as(partition.partition_epoch, &partition.isr),
                 ErrorCode::IneligibleReplica | ErrorCode::InvalidRequest => IsrAnswer::Refused,
                 ErrorCode::NotController | ErrorCode::UnknownServerError => continue,
                 _ => IsrAnswer::Outdated,
