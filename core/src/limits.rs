@@ -307,6 +307,9 @@ pub(crate) const DISK_FAULT_EXPIRY: core::time::Duration = core::time::Duration:
 /// replica.
 pub(crate) const READ_FAILURES_MAX: u32 = 3;
 
+/// The offsets whose failed reads a replica counts: enough for its followers and some consumers.
+pub(crate) const FAILED_READ_OFFSETS_MAX: usize = 16;
+
 /// How long shutdown waits for truncations in progress, which are normally brief.
 pub const TRUNCATION_WAIT_MAX: core::time::Duration = core::time::Duration::from_secs(1);
 /// How often shutdown checks whether truncations have completed.
