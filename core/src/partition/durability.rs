@@ -62,6 +62,13 @@ impl Durability {
         self.synced_end
     }
 
+    /// A segment that ends at or below this offset is synced, and the producer snapshot at its end
+    /// is written. An incomplete append or roll may still have to write the last one.
+    pub(super) fn sealed_end(&self, log: &Log) -> i64 {
+        self.synced_end
+            .min(log.written_end() - i64::from(!self.unwritten.is_empty()))
+    }
+
     pub(super) fn unwritten_bytes(&self) -> usize {
         self.unwritten_bytes
     }

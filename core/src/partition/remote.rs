@@ -193,7 +193,9 @@ impl Partition {
             period: self.config.remote.period,
             consent: self.config.consent,
             high_watermark: offsets.high_watermark,
-            stable_end: offsets.last_stable.min(self.durability.synced_end()),
+            stable_end: offsets
+                .last_stable
+                .min(self.durability.sealed_end(&self.log)),
             delete_before: deletions.map(|it| it.0).max().unwrap_or(0),
         })
     }
@@ -255,7 +257,7 @@ impl Partition {
                 Some(it) if remote.mode == RemoteMode::ReadOnly && it.segments().is_empty() => {
                     i64::MAX
                 }
-                manifest => manifest.map_or(0, |it| it.end()),
+                manifest => manifest.map_or(0, |it| it.last_restart_offset()),
             },
         })
     }

@@ -16,7 +16,7 @@ use crate::{
     disk::DiskDevice,
     event::{NodeId, batches},
     hash::digest,
-    scenario::Scenario,
+    scenario::{FaultKind, Scenario},
     store::DELETE_DELAY,
 };
 
@@ -365,6 +365,18 @@ impl GroundTruth {
                     objects.get(&format!("{directory}/{}", segment.name()))?,
                     segment.snapshot_range(),
                 );
+                // A crash or an operator can remove the file.
+                let may_be_missing = self
+                    .cluster
+                    .scenario
+                    .fault_kinds()
+                    .any(|it| it != FaultKind::SlowDisk);
+                if range.is_empty() && !may_be_missing {
+                    return Some((
+                        WRONG_REMOTE_LOG.0,
+                        format!("{} of {} has no producer snapshot", segment.name(), log.dir),
+                    ));
+                }
                 self.check_snapshot(
                     &log.dir,
                     segment.offsets().end,

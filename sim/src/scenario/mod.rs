@@ -277,7 +277,7 @@ impl Scenario {
         self.fault_kinds().any(FaultKind::is_clock_fault)
     }
 
-    fn fault_kinds(&self) -> impl Iterator<Item = FaultKind> {
+    pub(crate) fn fault_kinds(&self) -> impl Iterator<Item = FaultKind> {
         let generated = self.chaos.iter().flat_map(|chaos| &chaos.kinds).copied();
         self.faults.iter().map(|fault| fault.fault).chain(generated)
     }

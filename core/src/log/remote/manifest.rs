@@ -221,6 +221,13 @@ impl Manifest {
         later.find(|it| it.snapshot_bytes > 0)
     }
 
+    /// The last offset at which an empty follower can start with all producers. Later records must
+    /// stay local: without them, it would accept a retried batch again once it leads.
+    pub(crate) fn last_restart_offset(&self) -> i64 {
+        let last = self.segments.iter().rfind(|it| it.snapshot_bytes > 0);
+        last.map_or(self.log_start, |it| it.end)
+    }
+
     /// Whether this manifest names the object.
     pub(super) fn contains(&self, start: i64, id: SegmentId) -> bool {
         let found = self.segments.binary_search_by_key(&start, |it| it.start);

@@ -133,6 +133,23 @@ mod tests {
         }
     }
 
+    #[test]
+    fn local_retention_stops_at_the_last_offset_with_producers() {
+        for (snapshots, expected) in [
+            ([0, 0, 0], 0),
+            ([1, 0, 0], 10),
+            ([0, 1, 0], 20),
+            ([1, 0, 1], 30),
+        ] {
+            let manifest = found(&snapshots).manifest.unwrap();
+            assert_eq!(manifest.last_restart_offset(), expected);
+            assert!(
+                (1..=30)
+                    .all(|offset| manifest.restart_point(offset).is_some() == (offset <= expected))
+            );
+        }
+    }
+
     proptest! {
         #[test]
         fn follower_starts_at_the_first_intact_snapshot_of_a_current_manifest(
