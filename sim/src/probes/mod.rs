@@ -26,6 +26,7 @@ use ottla_core::{
     buggify::Point,
     probe::{self, Machine, State},
 };
+use ottla_wire::records::HEADER_LEN;
 use tokio::sync::oneshot;
 
 pub(crate) use self::{
@@ -46,6 +47,10 @@ thread_local! {
     /// The node whose task is being polled.
     static NODE: Cell<NodeId> = const { Cell::new(NodeId::WORLD) };
 }
+
+/// A batch at these positions of a sector has its base offset there, which no checksum covers, and
+/// the rest in the next one.
+const SPLIT_OFFSET_POSITIONS: std::ops::RangeInclusive<u64> = 502..=504;
 
 /// Where an event occurred.
 #[derive(Clone, Copy, Debug)]
@@ -152,7 +157,12 @@ pub(crate) fn emit(node: NodeId, source: &'static str, name: &'static str) {
 fn on_recorded(node: NodeId, what: &EventKind) {
     disturbances(|it| it.on_event(node, what));
     let (source, name) = match what {
-        EventKind::DiskWrite { .. } => ("disk", "write"),
+        EventKind::DiskWrite { at, len, .. } => {
+            if *len > HEADER_LEN as u64 && SPLIT_OFFSET_POSITIONS.contains(&(at % 512)) {
+                emit(node, "disk", "split-offset");
+            }
+            ("disk", "write")
+        }
         EventKind::DiskSyncBegun { .. } => ("disk", "sync"),
         EventKind::DiskTruncate { .. } => ("disk", "truncate"),
         EventKind::DiskName {

@@ -1,7 +1,8 @@
 //! Features that a generated scenario gets regardless of its focus, so that they meet each other.
 
 use super::{
-    Fault, FaultKind, Parameters, Period, Scenario, Span, guarantees::FLUSH_MESSAGES, motif::millis,
+    Fault, FaultKind, Parameters, Period, Scenario, Span, Trigger, guarantees::FLUSH_MESSAGES,
+    motif::millis,
 };
 use crate::random::SimRandom;
 
@@ -113,6 +114,23 @@ impl Scenario {
                 lasts,
                 with: Parameters::default(),
                 when: None,
+            });
+        }
+    }
+
+    /// Cuts the power during the one write in 170 whose tear can leave a valid checksum.
+    pub(super) fn maybe_tear_base_offsets(&mut self, seed: u64) {
+        let random = &mut SimRandom::new(seed, "torn base offsets");
+        let event = "disk:split-offset".parse().expect("the event exists");
+        for skip in 0..random.pick(&[0, 0, 3]) {
+            let when = Some(Trigger {
+                skip,
+                optional: true,
+                ..Trigger::new(event)
+            });
+            self.faults.push(Fault {
+                when,
+                ..self.random_fault(FaultKind::PowerLoss, random)
             });
         }
     }

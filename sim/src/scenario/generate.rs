@@ -46,6 +46,7 @@ impl Scenario {
         scenario.add_independent_features(seed);
         scenario.maybe_secure(seed);
         scenario.maybe_tier(seed);
+        scenario.maybe_tear_base_offsets(seed);
         scenario.maybe_compact(seed);
         scenario.maybe_remove_faults(seed);
         scenario

@@ -23,7 +23,7 @@ pub enum ProtocolEvent {
 
 /// The events that the simulator itself reports, by source.
 pub const WORLD_EVENTS: [(&str, &[&str]); 6] = [
-    ("disk", &["write", "sync", "truncate"]),
+    ("disk", &["write", "sync", "truncate", "split-offset"]),
     // A file of this kind is renamed or removed.
     (
         "file",
