@@ -297,7 +297,11 @@ impl Partition {
         let shares_nothing = self.replication.shares_log_start()
             && offset <= log_start
             && self.log.log_start() < log_start;
-        if lacks_records || shares_nothing {
+        // An ISR member has those committed records. It can be elected at any time, so it must keep
+        // their producers instead of waiting for them from the store.
+        let remote = &self.config.remote;
+        let is_complete = remote.is_readable() && !remote.is_out_of_sync && offset == log_start;
+        if lacks_records || shares_nothing && !is_complete {
             self.truncate_fully_and_start_at(log_start, out);
             return;
         }

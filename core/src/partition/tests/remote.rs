@@ -69,3 +69,41 @@ fn leader_assigns_no_offset_that_the_store_may_have() {
         assert_eq!(accepts_append(&mut world), expected, "stopped, {case:?}");
     }
 }
+
+#[test]
+fn isr_member_keeps_its_log_when_it_diverges_at_the_leaders_local_start() {
+    for (is_out_of_sync, log_start, expected) in [(false, 2, 2), (true, 2, 0), (false, 3, 0)] {
+        let mut world = World::new(FlushPolicy::Synced);
+        (0..4).for_each(|_| world.append(Acks::None));
+        world.run_until_idle();
+        world.config.remote.mode = RemoteMode::Copying;
+        world.config.remote.is_out_of_sync = is_out_of_sync;
+        // This test world has committed the tail.
+        world.config.consent.allows_unclean_elections = true;
+        world.step(Input::Configure(Box::new(world.config.clone())));
+        let leader_epoch = world.partition.replication().epoch();
+        let (epoch, leader) = (leader_epoch + 1, 9);
+        world.role = world::AssignedRole::Follow { epoch, leader };
+        world.step(Input::Follow { epoch, leader });
+        world.run_until_idle();
+        let found = Found::Parted(EpochEnd {
+            leader_epoch,
+            end_offset: 2,
+        });
+        let leader = LeaderLog {
+            log_start,
+            high_watermark: log_start,
+            found,
+        };
+        let (to, mut out) = (world.fetch.take().unwrap(), Vec::new());
+        world
+            .partition
+            .step(world.now, Input::LeaderAnswered { to, leader }, &mut out);
+        let is_expected =
+            |it: &Output| matches!(it, Output::Reopen { cut_to, .. } if *cut_to == expected);
+        assert!(
+            out.iter().any(is_expected),
+            "{is_out_of_sync} {log_start}: {out:?}"
+        );
+    }
+}
