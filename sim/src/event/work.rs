@@ -526,6 +526,7 @@ pub enum WorkloadEvent {
         partition: TopicPartition,
     },
     /// A replica outside the ISR became leader, as the topic or the operator allowed.
+    /// The event repeats while the deposed leader goes on.
     UncleanElection {
         /// The partition concerned.
         partition: TopicPartition,

@@ -52,14 +52,13 @@ pub(crate) struct Lock {
     pub(crate) received: u64,
     pub(crate) until: u64,
     pub(crate) leader_epoch: i32,
-    /// The member's node and its number of disconnects, if a fault can close its connections.
-    pub(crate) connections: Option<(NodeId, u64)>,
+    /// The member's node and its number of disconnects.
+    pub(crate) connections: (NodeId, u64),
 }
 
 impl Lock {
     pub(crate) fn is_connected(&self) -> bool {
-        self.connections
-            .is_none_or(|(node, count)| probes::disturbances(|it| it.disconnects(node)) == count)
+        probes::disturbances(|it| it.disconnects(self.connections.0)) == self.connections.1
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ottla_core::metadata::{ConfigResource, MetadataImage, PartitionImage};
 use ottla_wire::Uuid;
 
-use super::GroundTruth;
+use super::{GroundTruth, Handle};
 use crate::{
     event::{NodeId, TopicPartition, WorkloadEvent},
     scenario::{Scenario, UNCLEAN_ELECTION},
@@ -26,6 +26,8 @@ pub(crate) struct Losses {
     /// The one broker whose replica has flipped bits. The partition itself is intact.
     pub(super) rotten: BTreeMap<String, i32>,
     harmed: BTreeSet<String>,
+    /// The partition, the leader epoch and the event of each unclean election.
+    elections: Vec<((Uuid, i32), i32, WorkloadEvent)>,
 }
 
 impl Losses {
@@ -106,7 +108,22 @@ impl GroundTruth {
             },
             offset: self.commits.rewind(&self.cluster, (key, dir), now),
         };
+        self.cluster
+            .losses
+            .elections
+            .push((key, now.leader_epoch, elected.clone()));
         self.cluster.recorder.work(NodeId::WORLD, elected);
+    }
+
+    /// As in Kafka, a deposed leader commits with its own ISR until it learns of an unclean
+    /// election, which loses those records too.
+    pub(super) fn note_deposed_leader(&self, handle: &Handle) {
+        let own = (handle.topic_id(), handle.name().partition);
+        for (key, epoch, elected) in &self.cluster.losses.elections {
+            if *key == own && handle.maximal_isr().is_some_and(|it| it.0 < *epoch) {
+                self.cluster.recorder.work(NodeId::WORLD, elected.clone());
+            }
+        }
     }
 
     /// With Kafka's flush policy, a record is safe while one replica that acknowledged it has kept

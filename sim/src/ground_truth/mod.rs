@@ -495,6 +495,7 @@ impl GroundTruth {
             self.cluster.clocks.observe(now, server.node.wall().at(now));
         }
         for handle in replicas {
+            self.note_deposed_leader(handle);
             self.check_replica(id, handle);
         }
         self.check_local_tier(id, replicas);

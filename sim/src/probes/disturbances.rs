@@ -1,6 +1,9 @@
 //! Tells a client whether anything has interfered between two of its observations.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use crate::event::{EventKind, NodeId};
 
@@ -12,6 +15,8 @@ pub(crate) struct Disturbances {
     /// The nodes at the ends of each open connection.
     ends: BTreeMap<u64, Vec<NodeId>>,
     disconnects: BTreeMap<NodeId, u64>,
+    /// The nodes whose share consumer is in a poll.
+    pub(crate) polling: BTreeSet<NodeId>,
     delaying_faults: u32,
     settled_at: u64,
 }
@@ -34,7 +39,13 @@ impl Disturbances {
         }
     }
 
-    /// A number that changes whenever a connection of `node` may have been closed or replaced.
+    /// Within a poll, this request can close the session with a broker that has none of the
+    /// member's partitions left. That releases its records.
+    pub(super) fn on_share_acknowledge(&mut self, node: NodeId) {
+        *self.disconnects.entry(node).or_default() += u64::from(self.polling.contains(&node));
+    }
+
+    /// A number that changes whenever a connection or share session of `node` may have ended.
     pub(crate) fn disconnects(&self, node: NodeId) -> u64 {
         self.disconnects.get(&node).copied().unwrap_or(0)
     }

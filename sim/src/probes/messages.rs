@@ -92,6 +92,9 @@ pub(crate) fn end_rule(id: u64) -> (u64, Vec<PipeId>) {
 pub(crate) fn on_message(message: ProtocolEvent, ends: Occurrence, pipe: PipeId) -> Treatment {
     let treatment = with(|notes| {
         notes.emit(message, ends);
+        if message == ProtocolEvent::Request(ottla_wire::messages::ApiKey::ShareAcknowledge) {
+            notes.disturbances.on_share_acknowledge(ends.node);
+        }
         let (messages, random) = (&mut notes.messages, &mut notes.random);
         let (&id, &rule) = messages.rules.iter().find(|(_, rule)| {
             (rule.sender, rule.message) == (ends.node, message)

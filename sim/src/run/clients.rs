@@ -354,7 +354,6 @@ impl Harness {
         let member = |own| GroupClient {
             client: own,
             holder: (client.node.name().to_string(), 0),
-            is_fault_free: self.is_undisturbed(),
             is_transactional: self.workload().transactional_sharers,
         };
         match client.role {

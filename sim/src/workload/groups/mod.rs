@@ -15,7 +15,6 @@ use crate::ground_truth::{self, Finding, GroupLedger, Holder};
 pub(crate) struct GroupClient {
     pub(crate) client: ModelClient,
     pub(crate) holder: Holder,
-    pub(crate) is_fault_free: bool,
     pub(crate) is_transactional: bool,
 }
 

@@ -141,9 +141,11 @@ async fn consume(own: &GroupClient, consumer: &mut ShareConsumer<SimIo>, random:
         Vec::from_iter((0..QUEUE_PARTITIONS).map(epoch_of)),
         own.client.io.process().node(),
     );
-    let connections =
-        (!own.is_fault_free).then(|| (node, probes::disturbances(|it| it.disconnects(node))));
-    let Ok(records) = consumer.poll(Duration::from_millis(200)).await else {
+    let connections = (node, probes::disturbances(|it| it.disconnects(node)));
+    probes::disturbances(|it| it.polling.insert(node));
+    let polled = consumer.poll(Duration::from_millis(200)).await;
+    probes::disturbances(|it| it.polling.remove(&node));
+    let Ok(records) = polled else {
         return own.client.io.sleep(Duration::from_millis(200)).await;
     };
     for record in &records {
@@ -171,6 +173,15 @@ async fn consume(own: &GroupClient, consumer: &mut ShareConsumer<SimIo>, random:
             it.on_delivered(&own.holder, (id(record), record.delivery_count), sent, lock)
         });
     }
+    acknowledge(own, consumer, records, random).await;
+}
+
+async fn acknowledge(
+    own: &GroupClient,
+    consumer: &mut ShareConsumer<SimIo>,
+    records: Vec<ShareRecord>,
+    random: &mut SimRandom,
+) {
     own.client.io.sleep(random.micros(0..=30_000)).await;
     if random.chance(1, 20) {
         records
