@@ -93,8 +93,7 @@ pub struct TransactionMetadata {
     pub(super) next_id: Option<i64>,
     /// The exhausted id that the same producer had, until it starts a transaction.
     pub(super) previous_id: Option<i64>,
-    /// The epoch that the same producer had, until it starts a transaction. Kafka's record has no
-    /// field for it.
+    /// The epoch that the same producer had, until it starts a transaction.
     pub(super) previous_epoch: Option<i16>,
 }
 

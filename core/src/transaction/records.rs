@@ -4,7 +4,7 @@ use alloc::{sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 use ottla_wire::{
-    EncodeError, Str,
+    EncodeError, RawTaggedField, Str,
     transaction::{
         TransactionLogKey, TransactionLogValue, transaction_log_value::PartitionsSchema,
     },
@@ -16,6 +16,10 @@ use crate::{
     partition::{ProducerIdAndEpoch, TopicPartition},
     time::Timestamp,
 };
+
+/// Lets the next coordinator recognize a retried epoch bump. Kafka ignores the field, and fences
+/// such a producer.
+const PREVIOUS_EPOCH_TAG: u32 = 0x6fb0;
 
 /// Encodes an id's record, or its tombstone. `level` is that of `transaction.version`.
 pub(super) fn encode(
@@ -44,6 +48,10 @@ fn encode_value(state: &TransactionMetadata, level: i16) -> Result<Bytes, Encode
             }),
         }
     }
+    let previous_epoch = state.previous_epoch.map(|epoch| RawTaggedField {
+        tag: PREVIOUS_EPOCH_TAG,
+        data: Bytes::copy_from_slice(&epoch.to_be_bytes()),
+    });
     let value = TransactionLogValue {
         producer_id: state.producer.id,
         previous_producer_id: state.previous_id.unwrap_or(-1),
@@ -55,9 +63,11 @@ fn encode_value(state: &TransactionMetadata, level: i16) -> Result<Bytes, Encode
         transaction_last_update_timestamp_ms: state.updated.0,
         transaction_start_timestamp_ms: state.started.0,
         client_transaction_version: if state.bumps_epoch { 2 } else { 0 },
+        unknown_tagged_fields: previous_epoch.into_iter().collect(),
         ..Default::default()
     };
-    let has_tagged_fields = state.bumps_epoch || state.previous_id.is_some();
+    let has_tagged_fields =
+        state.bumps_epoch || state.previous_id.is_some() || state.previous_epoch.is_some();
     versioned(&value, i16::from(level >= 1 || has_tagged_fields))
 }
 
@@ -86,6 +96,8 @@ pub(super) fn parse(record: &Record) -> Option<(Str, Option<TransactionMetadata>
     // Kafka repeats the current id as the previous one.
     let other_id = |id| Some(id).filter(|id| *id >= 0 && *id != value.producer_id);
     let bumps_epoch = value.client_transaction_version >= 2;
+    let mut fields = value.unknown_tagged_fields.iter();
+    let previous_epoch = fields.find(|it| it.tag == PREVIOUS_EPOCH_TAG);
     let state = TransactionMetadata {
         producer: ProducerIdAndEpoch {
             id: value.producer_id,
@@ -99,7 +111,8 @@ pub(super) fn parse(record: &Record) -> Option<(Str, Option<TransactionMetadata>
         bumps_epoch,
         next_id: other_id(value.next_producer_id).filter(|_| bumps_epoch && status.is_prepared()),
         previous_id: other_id(value.previous_producer_id),
-        previous_epoch: None,
+        previous_epoch: previous_epoch
+            .and_then(|it| Some(i16::from_be_bytes(*it.data.first_chunk()?))),
     };
     Some((id, Some(state)))
 }

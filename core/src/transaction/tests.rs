@@ -341,6 +341,25 @@ fn flink_repeats_a_commit_in_either_version_also_at_the_last_epoch() {
 }
 
 #[test]
+fn retried_epoch_bump_succeeds_after_a_failover_until_another_producer_starts() {
+    for level in 0..=2 {
+        let mut world = World::new(level, 0);
+        let old = world.call(init(None)).unwrap();
+        let new = world.call(init(Some(old))).unwrap();
+        world.fail_over(1);
+        assert_eq!(world.call(init(Some(old))), Ok(new));
+        world.call(init(None)).unwrap();
+        world.fail_over(1);
+        for producer in [old, new] {
+            assert_eq!(
+                world.call(init(Some(producer))),
+                Err(ErrorCode::ProducerFenced)
+            );
+        }
+    }
+}
+
+#[test]
 fn exhausted_epoch_gives_one_new_producer_id_even_across_a_failover() {
     for ending in 0..4 {
         let (mut world, old) = World::ongoing(if ending == 3 { 1 } else { 2 }, EPOCH_MAX);
@@ -455,7 +474,7 @@ proptest! {
     #[test]
     fn memory_equals_the_log_and_no_decision_is_reversed(
         steps in prop::collection::vec((0..16_u8, 0..3_usize, any::<bool>(), 1..=2_u8), 1..200),
-        level in 1..=2_i16,
+        level in 0..=2_i16,
         first_epoch in prop::sample::select(vec![0, EPOCH_MAX - 2]),
     ) {
         let mut world = World::new(level, first_epoch);
@@ -478,7 +497,7 @@ proptest! {
             prop_assert!(producers.iter().all(|it| it.epoch <= EPOCH_MAX));
             let after = &world.shard.ids[ID];
             let logged = records::parse(world.log.last().unwrap()).unwrap().1.unwrap();
-            prop_assert_eq!(&TransactionMetadata { previous_epoch: after.previous_epoch, ..logged }, after);
+            prop_assert_eq!(&logged, after);
             prop_assert!(after.producer >= before.producer);
             if before.status == Status::Ongoing {
                 prop_assert!(after.partitions.is_superset(&before.partitions));
