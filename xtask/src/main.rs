@@ -14,6 +14,7 @@ mod chaos;
 mod check;
 mod compat;
 mod counts;
+mod coverage;
 mod dist;
 mod fuzz;
 mod host;
@@ -61,6 +62,7 @@ usage: cargo xtask COMMAND
             [--no-tests] [--no-trial] [--twice]
   mutants   injected bugs, one at a time: which check catches each, and how soon
             [--dir DIR] [--list] [--seeds N] [--write] [NAME...]
+  coverage  the share of the broker's code that random seeds execute [--seeds N] [--from SEED]
   tidy      project rules that the compiler and clippy cannot enforce
   sim ...   the simulator: the same as `cargo sim ...`
   help      this text
@@ -71,6 +73,8 @@ fn main() -> ExitCode {
     let command = arguments.next().unwrap_or_default();
     let rest: Vec<String> = arguments.collect();
     let outcome = match command.as_str() {
+        rustc if env::var_os(coverage::AS_RUSTC).is_some() => coverage::compile(rustc, &rest),
+        "coverage" => coverage::run(&rest),
         "test" => test::run(&rest),
         "bench" => bench::run(&rest),
         "counts" => counts::run(&rest),

@@ -46,6 +46,8 @@ const USAGE: &str = "usage: cargo xtask chaos [--time SECONDS] [--records N] [--
   --records N      instead, run until N records are produced at the maximum rate
   --rate N         records per second for each of the two producers (5000)
   --seed N         seed of the fault sequence
+  --upgrade FILE   start on this executable of an earlier release; one node is upgraded before
+                   every other fault
 
 usage: cargo xtask chaos --scenario FILE [OPTION...]
   --against kafka       also run the scenario on Apache Kafka
@@ -73,6 +75,7 @@ struct Options {
     records: u64,
     rate: u64,
     seed: u64,
+    upgrade: Option<PathBuf>,
 }
 
 impl Options {
@@ -82,12 +85,19 @@ impl Options {
             time: Duration::from_secs(60),
             records: 0,
             rate: 5000,
+            upgrade: None,
             seed: now.map_or(1, |now| now.as_secs() % 1_000_000),
         };
         for args in arguments.chunks(2) {
             let [name, value] = args else {
                 return Err(Failure::Usage(USAGE));
             };
+            if name == "--upgrade" {
+                let file = fs::canonicalize(value)
+                    .map_err(|error| Failure::Start(value.clone(), error))?;
+                options.upgrade = Some(file);
+                continue;
+            }
             let value: u64 = value.parse().map_err(|_| Failure::Usage(USAGE))?;
             match name.as_str() {
                 "--time" => options.time = Duration::from_secs(value),
@@ -165,6 +175,7 @@ fn run_faults(
     let mut nodes = Vec::new();
     for (id, dir) in (1..).zip(&dirs) {
         let mut node = Node::new(id, dir, &addresses)?;
+        node.release.clone_from(&options.upgrade);
         let host = lan.map(|lan| &lan.nodes[id - 1]);
         node.format(host, id == 1)?;
         node.start(host)?;
@@ -183,11 +194,16 @@ fn run_faults(
     let start_time = Instant::now();
     let mut rng = Rng(options.seed);
     let mut count = 0;
-    while match options.records {
-        0 => start_time.elapsed() < options.time,
-        _ => !load.producers.iter_mut().all(ClientProcess::has_exited),
-    } {
+    while nodes.iter().any(|it| it.release.is_some())
+        || match options.records {
+            0 => start_time.elapsed() < options.time,
+            _ => !load.producers.iter_mut().all(ClientProcess::has_exited),
+        }
+    {
         count += 1;
+        if count % 2 == 1 {
+            upgrade_next(&mut nodes, lan)?;
+        }
         let next = match count {
             DISK_LOST_AT => {
                 wait_for_voters(lan, &bootstrap)?;
@@ -217,6 +233,19 @@ fn run_faults(
     nodes.iter_mut().try_for_each(Node::stop)?;
     recordings::replay_all(&broker::binary(), &dirs, lan)?;
     Ok(histories)
+}
+
+/// Restarts the next node of an earlier release on this build.
+fn upgrade_next(nodes: &mut [Node], lan: Option<&Lan>) -> Result<(), Failure> {
+    let Some(node) = nodes.iter_mut().rfind(|it| it.release.is_some()) else {
+        return Ok(());
+    };
+    println!("          node {} is upgraded", node.id);
+    node.stop()?;
+    node.release = None;
+    node.start(lan.map(|lan| &lan.nodes[node.id - 1]))?;
+    sleep(Duration::from_secs(2));
+    Ok(())
 }
 
 /// Runs the `ottla` CLI. Returns its standard output, or its error message.

@@ -9,8 +9,9 @@ use std::{
 
 use super::fault::poll_until;
 use crate::{
+    broker,
     host::Host,
-    process::{Failure, root, run},
+    process::{Failure, run},
 };
 
 /// Timeout for a controlled shutdown. It allows for a busy machine.
@@ -31,6 +32,8 @@ pub(super) struct Node {
     pub(super) id: usize,
     dir: PathBuf,
     running: Option<Child>,
+    /// The executable of an earlier release, until the node is upgraded.
+    pub(super) release: Option<PathBuf>,
 }
 
 impl Node {
@@ -62,6 +65,7 @@ impl Node {
             id,
             dir: dir.to_owned(),
             running: None,
+            release: None,
         })
     }
 
@@ -87,7 +91,7 @@ impl Node {
     }
 
     fn command(&self, host: Option<&Host>) -> Command {
-        Host::command_on(host, root().join("target/release/ottla"))
+        Host::command_on(host, self.release.clone().unwrap_or_else(broker::binary))
     }
 
     /// Starts the node on its existing data. Its output is appended to the same log file.
