@@ -14,6 +14,7 @@ pub static MACHINES: &[&Machine] = &[
     &crate::quorum::probe::MACHINE,
     &crate::replica::probe::MACHINE,
     &crate::share::leader::probe::MACHINE,
+    &crate::share::shard::probe::MACHINE,
     &crate::transaction::probe::MACHINE,
 ];
 

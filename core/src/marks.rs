@@ -125,6 +125,7 @@ marks! {
         MARKER_REMOVED: "the cleaner removes an expired transaction marker",
         SWAP_RECOVERED: "recovery completes an interrupted swap of segments",
         REMOTE_TOPIC_SWEPT: "the objects of a deleted topic are deleted",
+        REMOTE_MANIFEST_STALE: "an empty follower rejects an outdated manifest",
         REMOTE_READ: "a fetch is served from tiered storage",
         REMOTE_COMMIT_IN_DOUBT: "the write of a manifest fails, so its leader starts a new session",
         REMOTE_ORPHAN_FOUND: "a leader finds an object that no manifest refers to",

@@ -66,6 +66,8 @@ pub trait Listener: Sync {
     fn force(&self, point: &'static Point) -> Option<Duration>;
     /// See [`replica_stepped`].
     fn on_replica_stepped(&self, _topic: &Arc<str>, _partition: i32) {}
+    /// See [`log_cut`].
+    fn on_log_cut(&self, _topic: &Arc<str>, _partition: i32, _offset: i64) {}
 }
 
 #[cfg(madsim)]
@@ -96,6 +98,14 @@ fn listener() -> Option<&'static dyn Listener> {
 pub fn replica_stepped(topic: &Arc<str>, partition: i32) {
     if let Some(listener) = listener() {
         listener.on_replica_stepped(topic, partition);
+    }
+}
+
+/// Recovery has reported that it truncated this replica's log to `offset`.
+#[doc(hidden)]
+pub fn log_cut(topic: &Arc<str>, partition: i32, offset: i64) {
+    if let Some(listener) = listener() {
+        listener.on_log_cut(topic, partition, offset);
     }
 }
 

@@ -341,7 +341,13 @@ impl fmt::Display for WorkloadEvent {
                 "an unclean election may lose {partition} from offset {offset} on"
             ),
             Self::ReplicaRotted { partition } => {
-                write!(f, "bits have flipped in a replica of {partition}")
+                write!(f, "a replica of {partition} is corrupt")
+            }
+            Self::DamageLocated { partition, offset } => {
+                write!(f, "{partition} is damaged from offset {offset} on")
+            }
+            Self::ReplicaCut { partition, offset } => {
+                write!(f, "recovery truncated {partition} to offset {offset}")
             }
             Self::LogCut => write!(f, "recovery truncated a log"),
             Self::DamageTold { partition, how } => match partition {

@@ -19,7 +19,7 @@ mod pauses;
 mod ranges;
 mod records;
 mod sessions;
-mod shard;
+pub(crate) mod shard;
 mod state;
 #[cfg(test)]
 mod tests;

@@ -130,7 +130,7 @@ pub struct SharePartition {
     pub(super) records: Ranges<Delivery>,
     unwritten: Ranges<()>,
     /// The version and the records of the write in flight.
-    writing: Option<(u64, Ranges<()>)>,
+    pub(super) writing: Option<(u64, Ranges<()>)>,
     version: u64,
     durable_version: u64,
     /// The version that has the initial start offset.

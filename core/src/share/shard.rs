@@ -7,6 +7,7 @@
 //! still needed, and writes idle snapshots again so that this point moves.
 
 mod invariants;
+pub(crate) mod probe;
 
 use alloc::{
     collections::{BTreeMap, VecDeque},
@@ -140,6 +141,36 @@ impl Coordinator for StateShard {
     type Action = Prune;
 
     fn on_input(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
+        probe::MACHINE.observe((self, probe::kind(&input)), probe::state, |it| {
+            it.handle(now, input, out)
+        });
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        match self.phase {
+            Phase::Active { next_prune } => Some(next_prune),
+            Phase::Loading | Phase::Unloaded => None,
+        }
+    }
+}
+
+impl StateShard {
+    /// An empty shard that is loading.
+    #[must_use]
+    pub fn new(config: ShardConfig) -> Self {
+        Self {
+            config,
+            phase: Phase::Loading,
+            stored: BTreeMap::new(),
+            queues: BTreeMap::new(),
+            writes: VecDeque::new(),
+            next_sequence: 0,
+            end_offset: 0,
+            deleted_topics: Vec::new(),
+        }
+    }
+
+    fn handle(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
         let next_prune = now.monotonic.after(self.config.prune_interval);
         match (input, self.phase) {
             (Input::Request(ticket, _), Phase::Loading) => out.push(Output::Reply(
@@ -179,30 +210,6 @@ impl Coordinator for StateShard {
         }
         if cfg!(debug_assertions) {
             self.assert_invariants();
-        }
-    }
-
-    fn deadline(&self) -> Option<Instant> {
-        match self.phase {
-            Phase::Active { next_prune } => Some(next_prune),
-            Phase::Loading | Phase::Unloaded => None,
-        }
-    }
-}
-
-impl StateShard {
-    /// An empty shard that is loading.
-    #[must_use]
-    pub fn new(config: ShardConfig) -> Self {
-        Self {
-            config,
-            phase: Phase::Loading,
-            stored: BTreeMap::new(),
-            queues: BTreeMap::new(),
-            writes: VecDeque::new(),
-            next_sequence: 0,
-            end_offset: 0,
-            deleted_topics: Vec::new(),
         }
     }
 

@@ -8,17 +8,18 @@
 //!
 //! * Without a report, every invariant applies. A log that is silently shorter or renumbered shows
 //!   as a lost write, a vanished read or an inconsistent offset.
-//! * A report for one partition exempts that partition, and a report without a partition exempts
-//!   all. Either waives liveness too: a producer cannot write to a partition that is permanently
-//!   offline.
-//! * After bit rot in known partitions, a truncation exempts only those.
+//! * A report for one partition exempts its records from the damaged offset on, and its consumers'
+//!   positions from the time of the damage. Clients may then be stuck, because they also use that
+//!   partition. The harness still requires a write to each of the others.
+//! * Damage to any other file can affect every partition. A report without a partition then
+//!   exempts all.
 //! * A corrupt record (bytes that no producer wrote, under a valid checksum) is never exempt.
 //!   Neither are the other invariants in `NEVER_EXEMPT`, since record loss cannot explain their
 //!   violation.
 //!
 //! A report of damage that no fault caused is a violation (see `corrupt_record`).
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use super::History;
 use crate::event::{TopicPartition, WorkloadEvent};
@@ -32,58 +33,80 @@ pub(crate) const NEVER_EXEMPT: [&str; 5] = [
     "metadata_divergence",
 ];
 
-/// The scope of the broker's reports of injected damage.
-#[derive(Debug, Default)]
-struct ReportedDamage<'a> {
-    anywhere: bool,
-    partitions: BTreeSet<&'a TopicPartition>,
-}
+/// These still judge the records below a damaged offset.
+const OF_RECORDS: [&str; 5] = [
+    "lost_write",
+    "duplicate_write",
+    "reordered_write",
+    "vanished_read",
+    "inconsistent_offset",
+];
 
-fn reported<'a>(work: &[&'a WorkloadEvent]) -> ReportedDamage<'a> {
-    let mut reported = ReportedDamage::default();
-    let mut injected = false;
-    // The user partitions that faults have damaged, and the number of other faults.
-    let (mut rotted, mut elsewhere) = (Vec::new(), 0);
-    for event in work {
+/// The index of the event at which each partition was damaged, and the first damaged offset.
+type Scopes<'a> = BTreeMap<&'a TopicPartition, (usize, i64)>;
+
+/// The injected damage that the broker has reported. `None` if that may be anywhere.
+fn reported<'a>(work: &[&'a WorkloadEvent]) -> Option<Scopes<'a>> {
+    let (mut damaged, mut told, mut unlocated) = (Scopes::new(), Vec::new(), 0);
+    for (index, event) in work.iter().enumerate() {
+        let mut widen = |partition, offset: i64| {
+            let scope = damaged.entry(partition).or_insert((index, offset));
+            scope.1 = scope.1.min(offset);
+        };
         match event {
-            WorkloadEvent::Damaged { .. } => (injected, elsewhere) = (true, elsewhere + 1),
-            WorkloadEvent::ReplicaRotted { partition }
-                if injected && !partition.topic.starts_with("__") =>
-            {
-                rotted.push(partition);
-                elsewhere -= 1;
+            WorkloadEvent::Damaged { .. } => unlocated += 1,
+            WorkloadEvent::DamageLocated { partition, offset } => {
+                widen(partition, *offset);
+                unlocated -= 1;
             }
-            WorkloadEvent::LogCut if elsewhere == 0 => reported.partitions.extend(&rotted),
             WorkloadEvent::LogCut
             | WorkloadEvent::DamageTold {
                 partition: None, ..
-            } if injected => reported.anywhere = true,
+            } if unlocated > 0 => return None,
+            WorkloadEvent::DamageTold {
+                partition: None, ..
+            } => told.extend(damaged.keys().copied()),
             WorkloadEvent::DamageTold {
                 partition: Some(partition),
                 ..
-            } if injected => drop(reported.partitions.insert(partition)),
+            }
+            | WorkloadEvent::ReplicaCut { partition, .. } => {
+                if unlocated > 0 {
+                    damaged.insert(partition, (0, 0));
+                }
+                told.extend(damaged.contains_key(partition).then_some(partition));
+            }
             _ => {}
         }
     }
-    reported
+    damaged.retain(|partition, _| told.contains(partition));
+    Some(damaged)
 }
 
-/// The history without the events that reported damage exempts. `None` if nothing is exempt.
-pub(super) fn without_exempt_events<'a>(history: &History<'a>) -> Option<History<'a>> {
-    let reported = reported(&history.work);
-    if reported.anywhere {
+/// The history that `invariant` judges. `None` if nothing is exempt.
+pub(super) fn without_exempt_events<'a>(
+    history: &History<'a>,
+    invariant: &str,
+) -> Option<History<'a>> {
+    let Some(scopes) = reported(&history.work) else {
         return Some(History::new([]));
-    }
-    if reported.partitions.is_empty() {
-        return None;
-    }
-    let remaining = history.work.iter().copied().filter(|work| {
-        let is_exempt = work
-            .partition()
-            .is_some_and(|partition| reported.partitions.contains(partition));
-        !is_exempt && !matches!(work, WorkloadEvent::Stuck(_))
-    });
-    Some(History::new(remaining))
+    };
+    let is_exempt = |index: usize, event: &WorkloadEvent| {
+        let Some(&(since, first)) = event.partition().and_then(|it| scopes.get(it)) else {
+            return matches!(event, WorkloadEvent::Stuck(_));
+        };
+        match event {
+            _ if !OF_RECORDS.contains(&invariant) => index >= since,
+            WorkloadEvent::Acknowledged { offset, .. } => offset.is_none_or(|it| it >= first),
+            WorkloadEvent::Read { offset, .. }
+            | WorkloadEvent::Final { offset, .. }
+            | WorkloadEvent::Again { offset, .. } => *offset >= first,
+            _ => false,
+        }
+    };
+    let events = history.work.iter().copied().enumerate();
+    let remaining = events.filter(|(index, it)| !is_exempt(*index, it));
+    (!scopes.is_empty()).then(|| History::new(remaining.map(|it| it.1)))
 }
 
 #[cfg(test)]
@@ -124,8 +147,22 @@ mod tests {
         let rotted = |index| WorkloadEvent::ReplicaRotted {
             partition: topic_partition(index),
         };
-        assert!(lost(vec![rotted(0), WorkloadEvent::LogCut]).is_empty());
-        assert_eq!(lost(vec![rotted(1), WorkloadEvent::LogCut]), ["lost_write"]);
+        let located = |index, offset| WorkloadEvent::DamageLocated {
+            partition: topic_partition(index),
+            offset,
+        };
+        let cut = |index| WorkloadEvent::ReplicaCut {
+            partition: topic_partition(index),
+            offset: 0,
+        };
+        assert!(lost(vec![located(0, 0), cut(0)]).is_empty());
+        for events in [
+            vec![located(0, 1), cut(0)],
+            vec![located(1, 0), cut(0), reported(None)],
+            vec![located(0, 0), cut(1), WorkloadEvent::LogCut],
+        ] {
+            assert_eq!(lost(events), ["lost_write"]);
+        }
         assert_eq!(
             violated(
                 vec![acknowledged(0, 0), rotted(0), reported(Some(0))],

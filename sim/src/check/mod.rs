@@ -280,7 +280,7 @@ impl<'a> History<'a> {
     /// The part that `invariant` judges. `None` if that is the whole history.
     fn without_exempt_events(&self, invariant: &str) -> Option<Self> {
         let undamaged = (self.is_damaged && !NEVER_EXEMPT.contains(&invariant))
-            .then(|| damage::without_exempt_events(self))
+            .then(|| damage::without_exempt_events(self, invariant))
             .flatten();
         unclean::without_exempt_events(undamaged.as_ref().unwrap_or(self), invariant).or(undamaged)
     }

@@ -3,7 +3,7 @@
 use super::INVARIANTS;
 use crate::{
     ground_truth,
-    workload::{inspector, keyed, model_reader, tenant, transactional},
+    workload::{inspector, keyed, model_reader, provisioner, tenant, transactional},
 };
 
 /// The name and the guarantee of each invariant.
@@ -16,6 +16,7 @@ pub(crate) fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
         .chain(tenant::INVARIANTS)
         .chain([
             inspector::INVARIANT,
+            provisioner::INVARIANT,
             keyed::INVARIANT,
             model_reader::INVARIANT,
             transactional::INVARIANT,

@@ -38,6 +38,8 @@ struct Entry {
     seed: u64,
     /// The new transitions and coverage marks.
     reached: BTreeSet<String>,
+    /// The cost of the run. Unlike CPU time, it is the same on every machine.
+    events: u64,
 }
 
 #[derive(Default)]
@@ -49,7 +51,7 @@ pub(super) struct Corpus {
     /// The number of runs whose results have entered.
     merged: u64,
     /// Results that wait for earlier ones.
-    early: BTreeMap<u64, (Scenario, u64, BTreeSet<String>)>,
+    early: BTreeMap<u64, Entry>,
 }
 
 impl Corpus {
@@ -98,7 +100,11 @@ impl Corpus {
         if !is_mutated(nth) || parents.is_empty() {
             return None;
         }
-        let parent = &parents[random.index(parents.len())];
+        // Of two, the one that has found more for its cost.
+        let drawn = [(); 2].map(|()| &parents[random.index(parents.len())]);
+        let parent = drawn
+            .into_iter()
+            .min_by_key(|it| it.events / it.reached.len().max(1) as u64)?;
         let events = Vec::from_iter(parent.reached.iter().flat_map(|it| events_of(it)));
         let mut scenario = parent.scenario.mutated(&events, random);
         if random.chance(1, 2) {
@@ -114,17 +120,23 @@ impl Corpus {
         scenario: Scenario,
         seed: u64,
         transitions: BTreeSet<String>,
+        events: u64,
     ) {
-        self.early.insert(nth, (scenario, seed, transitions));
-        while let Some((scenario, seed, mut new)) = self.early.remove(&self.merged) {
-            new.retain(|transition| self.reached.insert(transition.clone()));
-            if !new.is_empty() {
-                self.entries.push(Entry {
-                    nth: self.merged,
-                    scenario: scenario.with_generated_faults(seed),
-                    seed,
-                    reached: new,
-                });
+        self.early.insert(
+            nth,
+            Entry {
+                nth,
+                scenario,
+                seed,
+                reached: transitions,
+                events,
+            },
+        );
+        while let Some(mut entry) = self.early.remove(&self.merged) {
+            entry.reached.retain(|it| self.reached.insert(it.clone()));
+            if !entry.reached.is_empty() {
+                entry.scenario = entry.scenario.with_generated_faults(entry.seed);
+                self.entries.push(entry);
             }
             self.merged += 1;
         }
@@ -164,6 +176,7 @@ mod tests {
                 Scenario::generate(nth),
                 nth,
                 [format!("broker idle {input}")].into(),
+                1 + nth,
             );
         }
         corpus
@@ -180,6 +193,7 @@ mod tests {
             Scenario::generate(9),
             9,
             ["broker idle Tick".to_owned()].into(),
+            1,
         );
         assert_eq!(
             Vec::from_iter(loaded.entries.iter().map(|it| it.seed)),
@@ -210,6 +224,8 @@ mod tests {
         assert_eq!(in_order.len() as u64, LAG / MUTATED_ONE_IN);
         let seeds: BTreeSet<u64> = in_order.iter().map(|(_, seed)| *seed).collect();
         assert_eq!(seeds, [0, 2].into());
+        let of_cheaper = in_order.iter().filter(|it| it.1 == 0).count();
+        assert!(of_cheaper > in_order.len() / 2);
         assert!(!corpus(1..LAG).is_ready_for(LAG) && corpus(0..1).is_ready_for(LAG));
     }
 }

@@ -281,9 +281,13 @@ impl Fuzz<'_> {
             });
         }
         if !self.arguments.no_mutations {
-            state
-                .corpus
-                .add(nth, spec.scenario, spec.seed, reached(report));
+            state.corpus.add(
+                nth,
+                spec.scenario,
+                spec.seed,
+                reached(report),
+                report.events,
+            );
             self.corpus_changed.notify_all();
         }
         let State {

@@ -64,6 +64,8 @@ pub(super) struct FileImages {
     pub(super) is_linked: bool,
     /// Data from this position on has not been read since the last power loss, so it is not cached.
     pub(super) cold_from: Option<u64>,
+    /// The bytes that a process reads instead of what it wrote. The checks still see the latter.
+    pub(super) misplaced: BTreeMap<usize, u8>,
 }
 
 #[derive(Clone, Default)]
@@ -246,7 +248,11 @@ impl DiskState {
         };
         let start = usize_of(at).min(file.cached.len());
         let end = start.saturating_add(len).min(file.cached.len());
-        Bytes::copy_from_slice(&file.cached[start..end])
+        let mut bytes = file.cached[start..end].to_vec();
+        for (at, byte) in file.misplaced.range(start..end) {
+            bytes[at - start] = *byte;
+        }
+        bytes.into()
     }
 
     /// Returns the number of bytes written and the result. A full disk may accept a partial write.
@@ -299,6 +305,12 @@ impl DiskState {
         self.journaled.on_change(inode, &change);
         if let Some(file) = self.file(inode) {
             change.apply(&mut file.cached);
+            file.misplaced.retain(|position, _| match &change {
+                Change::Write { at, bytes } => {
+                    !(usize_of(*at)..usize_of(*at) + bytes.len()).contains(position)
+                }
+                Change::Truncate { len } => *position < usize_of(*len),
+            });
             file.unsynced.push((operation, change));
         }
         self.used = (self.used + self.len(inode)).saturating_sub(before);

@@ -520,7 +520,7 @@ pub enum WorkloadEvent {
         /// The committed offset, or -1.
         offset: i64,
     },
-    /// Bits have flipped in one replica's files. This alone excuses no loss.
+    /// One replica's files are corrupt. This alone excuses no loss.
     ReplicaRotted {
         /// The partition concerned.
         partition: TopicPartition,
@@ -531,6 +531,20 @@ pub enum WorkloadEvent {
         /// The partition concerned.
         partition: TopicPartition,
         /// The new leader has all committed records below this offset.
+        offset: i64,
+    },
+    /// The preceding [`WorkloadEvent::Damaged`] concerns only one partition of a user's topic.
+    DamageLocated {
+        /// The partition concerned.
+        partition: TopicPartition,
+        /// The records below this offset are intact.
+        offset: i64,
+    },
+    /// The details of a [`WorkloadEvent::LogCut`].
+    ReplicaCut {
+        /// The partition concerned.
+        partition: TopicPartition,
+        /// The new log end offset.
         offset: i64,
     },
 }
@@ -583,6 +597,8 @@ impl WorkloadEvent {
             | Self::AgainEnd { partition, .. }
             | Self::Unwanted { partition, .. }
             | Self::ReplicaRotted { partition }
+            | Self::DamageLocated { partition, .. }
+            | Self::ReplicaCut { partition, .. }
             | Self::UncleanElection { partition, .. }
             | Self::NewsKnown { partition, .. } => Some(partition),
             Self::DamageTold { partition, .. } => partition.as_ref(),

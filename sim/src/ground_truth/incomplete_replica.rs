@@ -215,6 +215,7 @@ impl Commits {
         {
             let is_deferred = cluster.scenario.defers_syncs(topic_of(dir));
             if cluster.losses.rotten.get(dir) == Some(&id)
+                || cluster.losses.is_destroyed(dir)
                 || is_deferred
                     && (cluster.losses.unsynced.contains(&id) || !cluster.losses.is_intact(dir))
             {

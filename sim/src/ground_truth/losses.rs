@@ -15,7 +15,7 @@ use crate::{
 /// Partitions are named by their directories.
 #[derive(Default)]
 pub(crate) struct Losses {
-    /// A fault has destroyed durable data that no other node has to replace.
+    /// A fault has destroyed durable data outside any partition, which can affect them all.
     pub(crate) is_damaged: bool,
     /// All replicas are complete, so no election may lose a record.
     pub(crate) has_converged: bool,
@@ -23,14 +23,20 @@ pub(crate) struct Losses {
     pub(crate) requested: BTreeSet<String>,
     /// The nodes that may have lost unsynced writes.
     pub(super) unsynced: BTreeSet<i32>,
-    /// The one broker whose replica has flipped bits. The partition itself is intact.
+    /// The one broker whose replica is corrupt. The partition itself is intact.
     pub(super) rotten: BTreeMap<String, i32>,
     harmed: BTreeSet<String>,
+    /// The partitions whose durable data a fault has destroyed.
+    destroyed: BTreeSet<String>,
     /// The partition, the leader epoch and the event of each unclean election.
     elections: Vec<((Uuid, i32), i32, WorkloadEvent)>,
 }
 
 impl Losses {
+    pub(crate) fn is_destroyed(&self, dir: &str) -> bool {
+        self.is_damaged || self.destroyed.contains(dir)
+    }
+
     pub(crate) fn is_intact(&self, dir: &str) -> bool {
         !self.is_damaged && !self.harmed.contains(dir)
     }
@@ -79,6 +85,34 @@ fn allows_unclean(image: &MetadataImage, scenario: &Scenario, topic: &str) -> bo
 }
 
 impl GroundTruth {
+    /// Gives up what depends on the file at `path`, which is damaged from `offset` on.
+    pub(super) fn note_damage(&mut self, path: &str, offset: i64) {
+        let (losses, recorder) = (&mut self.cluster.losses, &self.cluster.recorder);
+        recorder.work(
+            NodeId::WORLD,
+            WorkloadEvent::Damaged {
+                what: path.to_owned(),
+            },
+        );
+        let dir = path.rsplit('/').nth(1).unwrap_or_default();
+        let Some((key, _)) = self.partitions.iter().find(|it| it.1.0 == dir) else {
+            losses.is_damaged = true;
+            return;
+        };
+        losses.harmed.insert(dir.to_owned());
+        losses.destroyed.insert(dir.to_owned());
+        if !dir.starts_with("__") {
+            let partition = TopicPartition {
+                topic: topic_of(dir).into(),
+                partition: key.1,
+            };
+            recorder.work(
+                NodeId::WORLD,
+                WorkloadEvent::DamageLocated { partition, offset },
+            );
+        }
+    }
+
     /// If a partition's change is a permitted unclean election, gives up the records that the new
     /// leader lacks.
     pub(super) fn note_election(

@@ -53,7 +53,7 @@ pub(crate) use self::{
 use crate::{
     clock::SimClock,
     comparisons,
-    event::{NodeId, Recorder},
+    event::{NodeId, Recorder, WorkloadEvent},
     io::SimIo,
     probes::{self, Changes, Observer},
     scenario::Scenario,
@@ -105,6 +105,7 @@ struct Server {
     was_wiped: bool,
     /// Whether an operator has changed its disk while other nodes held its records.
     was_mishandled: bool,
+    clock: retention::Clocks,
 }
 
 impl Server {
@@ -212,6 +213,7 @@ impl GroundTruth {
             broker: Weak::new(),
             was_wiped: false,
             was_mishandled: false,
+            clock: retention::Clocks::default(),
         };
         Self {
             cluster: Cluster {
@@ -292,6 +294,13 @@ impl GroundTruth {
 
     pub(crate) fn losses(&mut self) -> &mut losses::Losses {
         &mut self.cluster.losses
+    }
+
+    pub(crate) fn topic_id(&self, name: &str) -> Option<Uuid> {
+        let mut partitions = self.partitions.iter();
+        partitions
+            .find(|it| losses::topic_of(&it.1.0) == name)
+            .map(|it| it.0.0)
     }
 
     /// The directory and the broker of every replica.
@@ -391,6 +400,7 @@ impl GroundTruth {
                 self.cluster.report(wrong_assignment::NAME, id, detail);
             }
         }
+        self.note_disk_changes(node, &mut changes);
         if self.cluster.losses.is_damaged {
             return;
         }
@@ -429,6 +439,22 @@ impl GroundTruth {
         let disks = changes.disks.iter();
         let disks: BTreeSet<i32> = disks.filter_map(|it| self.cluster.id_of(it.0)).collect();
         disks.into_iter().for_each(|id| self.check_segments(id));
+    }
+
+    fn note_disk_changes(&mut self, node: NodeId, changes: &mut Changes) {
+        for (path, offset) in &changes.damage {
+            self.note_damage(path, *offset);
+        }
+        for (partition, offset) in changes.cuts.drain(..) {
+            self.cluster
+                .recorder
+                .work(node, WorkloadEvent::ReplicaCut { partition, offset });
+        }
+        for (node, dir) in &changes.disks {
+            if let Some(id) = self.cluster.id_of(*node) {
+                self.models.on_files_changed(id, dir.as_deref());
+            }
+        }
     }
 
     /// Checks the replicas whose offsets or size have changed.
@@ -491,8 +517,10 @@ impl GroundTruth {
             return;
         };
         let now = self.cluster.clock.now();
-        for server in &self.cluster.servers {
-            self.cluster.clocks.observe(now, server.node.wall().at(now));
+        for server in &mut self.cluster.servers {
+            let wall = server.node.wall().at(now);
+            server.clock.observe(now, wall);
+            self.cluster.clocks.observe(now, wall);
         }
         for handle in replicas {
             self.note_deposed_leader(handle);
@@ -554,7 +582,7 @@ impl GroundTruth {
                 if let Some((_, before)) = before {
                     let leader = self.cluster.server(now.leader);
                     emit_events(leader.map_or(node, |it| it.node.id()), before, now);
-                    if !self.cluster.losses.is_damaged
+                    if !self.cluster.losses.is_destroyed(&dir)
                         && self.had_elr
                         && let Some(id) = forgotten_eligible_replica::find(
                             image,

@@ -27,7 +27,8 @@ pub(super) fn on_recovery_points(
             .filter(|log| log.is_online())
             .and_then(|log| log.offsets_if_open());
         let dir = format!("{topic}-{index}");
-        let is_in_log = log.is_some_and(|log| log.log_start < point && point <= log.log_end);
+        let is_in_log = log.is_some_and(|log| log.log_start < point && point <= log.log_end)
+            && !cluster.losses.is_destroyed(&dir);
         comparisons::add(NAME, is_in_log.into());
         if is_in_log
             && !commits.is_durable(cluster, id, &dir, point)

@@ -1,6 +1,6 @@
-//! Judges each deletion by the log of the replica that made it, and by the servers' clocks.
+//! Judges each deletion by the log and the clock of the broker that made it.
 
-use std::ops::RangeInclusive;
+use std::{ops::RangeInclusive, time::Duration};
 
 use ottla_wire::records::BatchHeader;
 
@@ -9,7 +9,7 @@ use crate::comparisons;
 
 const EARLY: &str = "early_deletion";
 
-/// The extremes of the servers' wall clocks, as offsets from virtual time in milliseconds. Nodes
+/// The extremes of one or more wall clocks, as offsets from virtual time in milliseconds. Nodes
 /// exchange their times and ignore jumps, so any of these readings can expire a record later.
 #[derive(Default)]
 pub(super) struct Clocks(Option<(i64, i64)>);
@@ -40,6 +40,11 @@ fn millis(nanos: u64) -> i64 {
 }
 
 impl GroundTruth {
+    /// How much earlier the servers' clocks can end a timeout that one has stored for another.
+    pub(crate) fn clock_spread(&self) -> Duration {
+        Duration::from_nanos(self.cluster.clocks.spread())
+    }
+
     /// The earliest time that any server may use for expiry.
     pub(crate) fn slowest_clock(&self) -> i64 {
         *self.cluster.clocks.at(self.cluster.clock.now()).start()
@@ -61,8 +66,8 @@ pub(super) fn check_deletion(
         .iter()
         .rev()
         .take(if bytes.is_some() { 1 } else { usize::MAX });
-    let age =
-        cluster.clocks.at(cluster.clock.now()).end() - by_age.map(|it| it.max_timestamp).max()?;
+    let age = cluster.server(id)?.clock.at(cluster.clock.now()).end()
+        - by_age.map(|it| it.max_timestamp).max()?;
     let (size, last) = (handle.size()?.cast_signed(), deleted.last()?.last_offset());
     comparisons::count(EARLY);
     if ms.is_none_or(|it| age < it) && bytes.is_none_or(|it| size < it) {

@@ -3,7 +3,7 @@
 //!
 //! The model of a log gets each record when the first high watermark passes it, and keeps it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ottla_core::metadata::MetadataImage;
 use ottla_wire::Uuid;
@@ -31,10 +31,14 @@ pub(crate) struct Model {
     /// How much earlier the servers' clocks can end that time.
     clock_spread: u64,
     /// The highest log start offset of any replica.
-    start: i64,
+    pub(crate) start: i64,
     /// The high watermark and size of each replica at its last step, and the number of records
     /// that it lacked at its last check.
     replicas: BTreeMap<i32, ((i64, Option<u64>), i64)>,
+    /// The replicas that have only appended since their last check, above `cleaned_end`.
+    appending: BTreeSet<i32>,
+    /// The end of the log when a replica was last found compacted.
+    cleaned_end: i64,
 }
 
 impl Model {
@@ -179,6 +183,9 @@ impl Model {
         (start, end): (i64, i64),
         now: u64,
     ) -> Result<(), String> {
+        if self.appending.contains(&id) {
+            return Ok(());
+        }
         let (mut first, mut absent) = (None, end);
         disk.visit_segments(dir, start, |segment| {
             for (header, _) in batches(segment).filter(|(it, _)| it.last_offset() < end) {
@@ -191,6 +198,8 @@ impl Model {
             &mut self.replicas.entry(id).or_default().1,
         );
         if absent == *checked || start >= end {
+            self.appending
+                .extend((start < end && end >= self.cleaned_end).then_some(id));
             return Ok(());
         }
         let files = disk.dir_contents(dir);
@@ -198,6 +207,9 @@ impl Model {
             return Ok(());
         }
         *checked = absent;
+        // A follower may now copy compacted batches.
+        self.appending.clear();
+        self.cleaned_end = self.end;
         let mut replica = RecordLog::default();
         disk.visit_segments(dir, start, |segment| {
             let committed = batches(segment).filter(|(it, _)| it.last_offset() < end);
@@ -217,6 +229,15 @@ pub(super) struct Models {
 }
 
 impl Models {
+    /// A broker has truncated, renamed or removed a file, in `dir` if that is known.
+    pub(super) fn on_files_changed(&mut self, id: i32, dir: Option<&str>) {
+        for (name, model) in &mut self.by_dir {
+            if dir.is_none_or(|it| it == name) {
+                model.appending.remove(&id);
+            }
+        }
+    }
+
     pub(super) fn on_image(&mut self, image: &MetadataImage) {
         for topic in image.topics() {
             let config = |key: &str| image.topic_configs(&topic.name).get(key);

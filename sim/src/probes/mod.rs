@@ -301,6 +301,14 @@ impl probe::Listener for Listener {
         });
     }
 
+    fn on_log_cut(&self, topic: &Arc<str>, partition: i32, offset: i64) {
+        let partition = crate::event::TopicPartition {
+            topic: Arc::clone(topic),
+            partition,
+        };
+        note(|changes| changes.cuts.push((partition, offset)));
+    }
+
     fn force(&self, point: &'static Point) -> Option<Duration> {
         with(|notes| {
             let (buggify, random) = (notes.buggify.as_ref()?, &mut notes.random);

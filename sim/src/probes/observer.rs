@@ -7,7 +7,7 @@ use ottla_core::quorum::ElectionState;
 use ottla_io::objects::MemoryStore;
 use ottla_wire::messages::ApiKey;
 
-use crate::event::NodeId;
+use crate::event::{NodeId, TopicPartition};
 
 /// Checks a run while it goes on. It reads the whole world, so the world knows it only as this.
 pub(crate) trait Observer: Any {
@@ -31,6 +31,10 @@ pub(crate) struct Changes {
     pub(crate) disks: Vec<(NodeId, Option<String>)>,
     /// The nodes that lost power or failed a sync.
     pub(crate) unsynced_losses: Vec<NodeId>,
+    /// The path of each file whose durable data was destroyed, and the first offset that needs it.
+    pub(crate) damage: Vec<(String, i64)>,
+    /// The logs that the polled node has truncated in recovery, with their new ends.
+    pub(crate) cuts: Vec<(TopicPartition, i64)>,
     /// The election states that were written, in order.
     pub(crate) elections: Vec<(NodeId, ElectionState)>,
     /// The `recovery-point-offset-checkpoint` files that were written.

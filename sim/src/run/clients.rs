@@ -29,6 +29,7 @@ use crate::{
         model_reader::ModelClient,
         operator,
         producer::{self, ProducerPlan},
+        provisioner,
         session::{self, SessionPlan},
         tenant::{self, TenantPlan},
         transactional::{copier, transactor},
@@ -88,6 +89,7 @@ pub(super) enum Role {
     Streamer,
     /// Checks ListOffsets, and describes groups and transactions.
     Inspector,
+    Provisioner,
     /// Reassigns partitions and upgrades features.
     Operator,
     /// A process of an application under test.
@@ -113,6 +115,7 @@ impl Role {
             "sharer" => Self::Sharer,
             "streamer" => Self::Streamer,
             "inspector" => Self::Inspector,
+            "provisioner" => Self::Provisioner,
             "operator" => Self::Operator,
             _ => Self::Consumer,
         }
@@ -170,7 +173,9 @@ impl Harness {
         let stop = match client.role {
             _ if period.is_some_and(|it| it.until.is_some()) => client.leaves.subscribe(),
             Role::Copier => self.stops().copiers.subscribe(),
-            Role::Admin | Role::Tenant | Role::Operator => self.stops().admins.subscribe(),
+            Role::Admin | Role::Tenant | Role::Operator | Role::Provisioner => {
+                self.stops().admins.subscribe()
+            }
             role if role.reads_to_the_end() => self.stops().readers.subscribe(),
             _ => self.stops().writers.subscribe(),
         };
@@ -305,7 +310,8 @@ impl Harness {
             | Role::Sharer
             | Role::Streamer
             | Role::Inspector
-            | Role::Operator => self.model_task(client, number, io, random, stop),
+            | Role::Operator
+            | Role::Provisioner => self.model_task(client, number, io, random, stop),
             Role::Malformed => {
                 let plan = FaultyProducerPlan {
                     // Reserves a range of producer numbers for each process.
@@ -362,6 +368,7 @@ impl Harness {
             Role::Streamer => streamer::run(member(own), random, stop).boxed(),
             Role::Transactor => transactor::run(plan(own), random, stop).boxed(),
             Role::Copier => copier::run(plan(own), random, stop).boxed(),
+            Role::Provisioner => provisioner::run(own, random, stop).boxed(),
             Role::Operator => operator::run(own, random, stop).boxed(),
             Role::Inspector => inspector::run(
                 ModelClient {
@@ -387,6 +394,8 @@ impl Harness {
             host: client.node.address().to_string(),
             topic: self.topic_names().swap_remove(0),
             is_durable: !self.expects_damage(),
+            may_expire_tokens: scenario.expires_tokens(),
+            has_transactions: !scenario.transaction_topics().is_empty(),
             is_fault_free: scenario.is_fault_free(),
         }
     }

@@ -84,7 +84,7 @@ impl Harness {
     /// Replication catches up quickly after the producers stop, so replicas that still differ at
     /// the timeout have diverged permanently.
     pub(super) async fn read_replicas(&self, admin: &Admin<SimIo>) {
-        if self.is_single_node() || self.expects_damage() {
+        if self.is_single_node() {
             return;
         }
         let clock = self.world().clock();
@@ -94,9 +94,10 @@ impl Harness {
             let found: Vec<_> = topics
                 .iter()
                 .flat_map(|one| self.replicas_of(one))
+                .filter(|it| !self.is_destroyed(&it.partition))
                 .collect();
             let are_same = found.iter().all(PartitionReplicas::is_fully_replicated);
-            if !found.is_empty() && are_same || clock.now() > deadline {
+            if !topics.is_empty() && are_same || clock.now() > deadline {
                 for state in found {
                     let work = WorkloadEvent::ReplicasRead {
                         partition: state.partition,

@@ -224,7 +224,7 @@ impl Harness {
         error: &RawError,
     ) -> bool {
         *errors += u32::from(matches!(error, RawError::Answered(_)));
-        let is_permanent = self.expects_damage() && *errors >= MAX_ERRORS;
+        let is_permanent = self.is_destroyed(partition) && *errors >= MAX_ERRORS;
         if is_permanent {
             self.record_reported_damage(Some(partition), error.to_string());
         }
@@ -322,7 +322,7 @@ impl Harness {
     /// Records the on-disk state that the broker would recover from.
     fn read_files(&self, partition: &TopicPartition) {
         // In a cluster it is unknown which broker's files match the data that was read.
-        if self.expects_damage() || !self.is_single_node() {
+        if self.is_destroyed(partition) || !self.is_single_node() {
             return;
         }
         let files = self.servers()[0]

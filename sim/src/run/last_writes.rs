@@ -1,13 +1,13 @@
 //! After the faults, every partition must accept a write, and the group must commit it.
 
-use std::time::Duration;
+use std::{fmt::Display, time::Duration};
 
 use futures_util::future::join_all;
 use ottla_client::producer::{Producer, Record};
 
 use super::harness::{Harness, MEMBERS};
 use crate::{
-    event::TopicPartition,
+    event::{NodeId, TopicPartition},
     ground_truth,
     settings::{OUTPUT, QUEUE},
     workload::{
@@ -26,7 +26,8 @@ impl Harness {
     /// Writes to the partitions of the history's clients. Returns the offset of each record.
     pub(super) async fn write_to_every_partition(&self) -> Vec<(TopicPartition, i64)> {
         let (io, mut offsets) = (self.checker_node().start(), Vec::new());
-        let partitions = self.unkeyed_partitions();
+        let mut partitions = self.unkeyed_partitions();
+        partitions.retain(|it| !self.is_destroyed(it));
         let results = producer::write_one_each(
             &io,
             self.world().recorder(),
@@ -38,9 +39,7 @@ impl Harness {
         for (partition, result) in partitions.into_iter().zip(results) {
             match result {
                 Ok(offset) => offsets.push((partition, offset)),
-                Err(error) => self.report_stuck(format!(
-                    "{partition} accepts no write after the faults: {error}"
-                )),
+                Err(error) => self.report_unwritable(&partition, error),
             }
         }
         offsets
@@ -49,12 +48,13 @@ impl Harness {
     /// Writes to the other partitions whose topic `is_selected`. Only copiers write their output.
     pub(super) async fn write_to_model_partitions(&self, is_selected: fn(&str) -> bool) {
         let (mut partitions, others) = (self.all_partitions(), self.partitions());
-        partitions
-            .retain(|it| !others.contains(it) && it.name() != OUTPUT && is_selected(it.name()));
-        if partitions.is_empty()
-            || self.expects_damage()
-            || self.scenario().write_restriction().is_some()
-        {
+        partitions.retain(|it| {
+            !others.contains(it)
+                && it.name() != OUTPUT
+                && is_selected(it.name())
+                && !self.is_destroyed(it)
+        });
+        if partitions.is_empty() || self.scenario().write_restriction().is_some() {
             return;
         }
         let builder = Producer::builder(self.checker_node().start(), [self.bootstrap()]);
@@ -78,12 +78,18 @@ impl Harness {
                     });
                 }
                 Ok(_) => {}
-                Err(error) => self.report_stuck(format!(
-                    "{partition} accepts no write after the faults: {error}"
-                )),
+                Err(error) => self.report_unwritable(&partition, error),
             }
         }))
         .await;
+    }
+
+    /// Unlike a stuck client, this is not excused by damage to another partition.
+    fn report_unwritable(&self, partition: &impl Display, error: impl Display) {
+        let detail = format!("{partition} accepts no write after the faults: {error}");
+        self.world()
+            .recorder()
+            .violation(NodeId::WORLD, "stuck_operation", detail);
     }
 
     /// Waits until the owner of each partition has committed the record at this offset.

@@ -33,17 +33,16 @@ impl Harness {
                     .map(|log| (it.node().name().clone(), log))
             })
         };
-        let is_deferred = |path: &str| {
+        let is_exempt = |path: &str| {
             path.rsplit('/')
                 .nth(1)
+                .filter(|dir| !self.is_destroyed(dir))
                 .and_then(|dir| dir.rsplit_once('-'))
                 .is_none_or(|(topic, index)| {
                     index.parse::<i32>().is_err() || self.scenario().defers_syncs(topic)
                 })
         };
-        let before = Vec::from_iter(
-            unsynced().filter(|(_, (path, _))| !is_deferred(path) && !self.expects_damage()),
-        );
+        let before = Vec::from_iter(unsynced().filter(|(_, (path, _))| !is_exempt(path)));
         let overdue = || {
             unsynced()
                 .find(|it| before.contains(it))
@@ -61,8 +60,8 @@ impl Harness {
     pub(super) async fn check_replica_files(&self) {
         ground_truth::with(|it| it.check_all_replicas());
         let now = ground_truth::with(|it| it.slowest_clock()).unwrap_or(0);
-        let replicas = ground_truth::with(|it| it.replicas()).filter(|_| !self.expects_damage());
-        for (dir, id) in replicas.unwrap_or_default() {
+        let replicas = ground_truth::with(|it| it.replicas()).unwrap_or_default();
+        for (dir, id) in replicas.into_iter().filter(|it| !self.is_destroyed(&it.0)) {
             let server = &self.servers()[id as usize - 1];
             let on_node =
                 |(invariant, detail)| (invariant, format!("on {}, {detail}", server.node().name()));

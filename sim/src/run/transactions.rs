@@ -38,7 +38,6 @@ impl Harness {
                 .iter()
                 .any(|(name, level)| name == TRANSACTION_VERSION && level >= 2),
             is_fault_free: self.is_undisturbed(),
-            has_clock_faults: scenario.has_clock_faults(),
         }
     }
 

@@ -57,11 +57,13 @@ impl Scenario {
                 },
             );
         }
-        if random.chance(4, 5) {
-            // Otherwise a run with a deleted replica ends with an idle minute.
-            self.cluster
-                .config
-                .insert("log.segment.delete.delay.ms".to_owned(), "2000".to_owned());
+        self.save_time(random);
+        self.workload.provisioners = random.chance(1, 8).into();
+        if self.workload.provisioners > 0 || random.chance(1, 4) {
+            self.cluster.config.insert(
+                "offsets.retention.check.interval.ms".to_owned(),
+                "500".to_owned(),
+            );
         }
         if random.chance(1, 8) {
             self.topics.push(super::Topic {
@@ -74,6 +76,21 @@ impl Scenario {
         if !self.expect.idle_checks && random.chance(1, 15) {
             self.topics[0].partitions = MANY_PARTITIONS;
             self.workload.pause_max = self.workload.pause_max.max(millis(500));
+        }
+    }
+
+    /// Most runs leave out what costs time and meets no further fault.
+    fn save_time(&mut self, random: &mut SimRandom) {
+        if random.chance(4, 5) {
+            // Otherwise a run with a deleted replica ends with an idle minute.
+            self.cluster
+                .config
+                .insert("log.segment.delete.delay.ms".to_owned(), "2000".to_owned());
+        }
+        if random.chance(2, 3) {
+            self.workload
+                .producer_config
+                .insert("compression.type".to_owned(), "none".to_owned());
         }
     }
 
@@ -135,7 +152,7 @@ impl Scenario {
         }
     }
 
-    /// Lets the records of one broker rot, if nothing else can take a copy of them.
+    /// Corrupts records of one broker, if nothing else can take a copy of them.
     pub(super) fn maybe_rot(&mut self, seed: u64) {
         let random = &mut SimRandom::new(seed, "bit rot");
         let is_redundant = self.cluster.brokers >= 3
@@ -149,10 +166,11 @@ impl Scenario {
             for _ in 0..3 {
                 let at =
                     millis(random.within(1_000..=self.workload.duration.0.as_millis() as u64 - 1));
+                let kind = random.pick(&[FaultKind::BitRot, FaultKind::MisdirectedWrite]);
                 self.faults.push(Fault {
                     at,
                     node: node.clone(),
-                    ..self.random_fault(FaultKind::BitRot, random)
+                    ..self.random_fault(kind, random)
                 });
             }
         }

@@ -407,6 +407,7 @@ fn random_workload(random: &mut SimRandom) -> Workload {
         streamers: 0,
         transactional_sharers: false,
         inspectors: 0,
+        provisioners: 0,
         operators: 0,
         producer_config: BTreeMap::new(),
         member_config: BTreeMap::new(),

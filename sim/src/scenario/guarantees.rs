@@ -149,16 +149,25 @@ impl Scenario {
 
     /// Whether a broker may forget an idle producer within the run.
     pub(crate) fn expires_producers(&self) -> bool {
+        self.cluster.upgraded || self.can_end_a_day(&["producer.id.expiration.ms"])
+    }
+
+    pub(crate) fn expires_tokens(&self) -> bool {
+        self.can_end_a_day(&[
+            "delegation.token.expiry.time.ms",
+            "delegation.token.max.lifetime.ms",
+        ])
+    }
+
+    /// Whether the clocks can end a period that is a day or more by default, or `keys` change it.
+    fn can_end_a_day(&self, keys: &[&str]) -> bool {
         let jumps = self
             .faults
             .iter()
             .filter_map(|it| it.with.ahead_ms)
             .map(i64::unsigned_abs);
-        self.cluster.upgraded
-            || self
-                .broker_values("producer.id.expiration.ms")
-                .next()
-                .is_some()
+        keys.iter()
+            .any(|it| self.broker_values(it).next().is_some())
             || jumps.fold(0, u64::saturating_add) >= HALF_A_DAY_MS
     }
 

@@ -242,7 +242,7 @@ impl Scenario {
         let is_redundant = self.cluster.dynamic_quorum || self.survives_wipes();
         let is_damage = |kind: &FaultKind| match kind {
             FaultKind::Wipe => !is_redundant,
-            FaultKind::BitRot => self.cluster.brokers < 3,
+            FaultKind::BitRot | FaultKind::MisdirectedWrite => self.cluster.brokers < 3,
             _ => kind.is_damage(),
         };
         match kinds.find(|kind| is_damage(kind)) {
@@ -383,6 +383,7 @@ impl Scenario {
                 ("streamer", self.workload.streamers),
                 ("inspector", self.workload.inspectors),
                 ("operator", self.workload.operators),
+                ("provisioner", self.workload.provisioners),
             ])
             .flat_map(|(kind, count)| (1..=count).map(move |number| format!("{kind}{number}")));
         let brokers = self.cluster.names().into_iter();

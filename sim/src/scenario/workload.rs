@@ -93,6 +93,9 @@ pub struct Workload {
     /// The number of clients that start, replace and cancel reassignments, and upgrade features.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub operators: u32,
+    /// The number of clients that set up and remove topics and groups of their own.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub provisioners: u32,
     /// The maximum age of a record's timestamp when it is produced. The key is `timestamp_lag_max`.
     #[serde(default, skip_serializing_if = "is_zero_span")]
     #[serde(rename = "timestamp_lag_max", alias = "late_max")]
@@ -174,6 +177,7 @@ impl Workload {
             streamers: 0,
             transactional_sharers: false,
             inspectors: 0,
+            provisioners: 0,
             operators: 0,
             producer_config: BTreeMap::new(),
             member_config: BTreeMap::new(),

@@ -7,7 +7,8 @@ pub(super) const SASL_PORT: u16 = 9094;
 
 /// Nodes log in to controllers with PLAIN, and authenticate again within a run. The plaintext
 /// listener remains for the other clients, whose principal is a super user.
-const SETTINGS: [(&str, &str); 6] = [
+const SETTINGS: [(&str, &str); 7] = [
+    ("delegation.token.secret.key", "secret"),
     (
         "authorizer.class.name",
         "org.apache.kafka.metadata.authorizer.StandardAuthorizer",

@@ -61,10 +61,11 @@ async fn write(client: &ModelClient, mut random: SimRandom) {
 
 fn is_stored_once(model: &Model, id: &str, offset: i64) -> Result<(), String> {
     let headers = headers_digest([(&b"id"[..], Some(id.as_bytes()))].into_iter());
+    // As in Kafka, a replica that starts after a deleted batch cannot recognize its retry.
     let copies = model
         .log
         .records
-        .iter()
+        .range(model.start.min(offset)..)
         .filter(|(_, it)| it.record.headers == headers);
     match copies.map(|(offset, _)| *offset).collect::<Vec<_>>() {
         copies if copies == [offset] => Ok(()),

@@ -440,7 +440,8 @@ impl MemberRecorder {
         {
             // After other damage, such a report would exempt the partition.
             let is_undamaged =
-                crate::ground_truth::with(|it| it.losses().is_damaged) == Some(false);
+                crate::ground_truth::with(|it| it.losses().is_destroyed(&partition.to_string()))
+                    == Some(false);
             if matches!(fault, BatchFault::Batch(_)) && is_undamaged {
                 let (partition, how) = (Some(self.partition(partition)), error.to_string());
                 return self.work(WorkloadEvent::DamageTold { partition, how });

@@ -17,6 +17,7 @@ pub(crate) mod model_reader;
 pub(crate) mod operator;
 pub mod payload;
 pub mod producer;
+pub(crate) mod provisioner;
 pub mod raw;
 pub mod session;
 pub(crate) mod tenant;
@@ -25,3 +26,11 @@ pub(crate) mod writer;
 
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::workload::*;
+
+/// A protocol message whose other fields have their defaults.
+macro_rules! message {
+    ($name:ident { $($field:ident $(: $value:expr)?),* $(,)? }) => {
+        $name { $($field $(: $value)?,)* ..Default::default() }
+    };
+}
+use message;

@@ -43,7 +43,10 @@ impl Restore {
     #[must_use]
     pub fn new(found: Found, epoch: i32, offset: i64) -> Self {
         let step = match found.for_follower(epoch) {
-            None => RestoreStep::Stale,
+            None => {
+                crate::marks::REMOTE_MANIFEST_STALE.reach();
+                RestoreStep::Stale
+            }
             Some((_, start_max)) if offset > start_max => RestoreStep::Done(start_max, None),
             Some((manifest, _)) => match manifest.restart_point(offset) {
                 Some(segment) => RestoreStep::Read(*segment),

@@ -9,7 +9,11 @@ input_kinds!(Input {
 
 pub(crate) static MACHINE: Machine = Machine {
     name: "share",
-    facets: &[&["reading", "listing", "backing-off", "active"], &["ended"]],
+    facets: &[
+        &["reading", "listing", "backing-off", "active"],
+        &["ended"],
+        &["writing"],
+    ],
     inputs: INPUTS,
 };
 
@@ -20,5 +24,11 @@ pub(super) fn state(machine: &Leader) -> probe::State {
         Phase::BackingOff(_) => "backing-off",
         Phase::Active(_) => "active",
     };
-    [phase, machine.ended.map_or("", |_| "ended"), "", ""]
+    let is_writing = matches!(&machine.phase, Phase::Active(it) if it.writing.is_some());
+    [
+        phase,
+        machine.ended.map_or("", |_| "ended"),
+        if is_writing { "writing" } else { "" },
+        "",
+    ]
 }

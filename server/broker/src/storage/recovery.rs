@@ -484,6 +484,7 @@ fn report<I: Io>(
 ) {
     let dir = location.dir.display();
     if let Some(cut) = &recovered.cut {
+        ottla_core::probe::log_cut(&name.topic, name.partition, cut.offset);
         tracing::warn!(
             partition = %name, %dir, file = %cut.file, position = cut.position, offset = cut.offset,
             bytes = cut.bytes, reason = %cut.reason,

@@ -7,14 +7,14 @@ use crate::{
     effects,
     event::{TopicPartition, WorkloadEvent},
     ground_truth,
-    scenario::Fault,
+    scenario::{Fault, FaultKind},
 };
 
 /// Log segments by default, because consumers would see their corruption.
 const FILES: &str = ".log";
 
 impl Harness {
-    /// Flips a bit in a committed record that other replicas hold, which excuses no loss. After the
+    /// Corrupts a committed batch that other replicas hold, which excuses no loss. After the
     /// fault's duration, the operator stops the broker and removes the replica, as the manual says.
     pub(super) async fn rot_one_replica(&self, fault: &Fault) {
         let (server, clock) = (self.server(&fault.node), self.world().clock());
@@ -34,21 +34,22 @@ impl Harness {
         let Some((dir, end)) = replicas.get(random.index(replicas.len().max(1))) else {
             return;
         };
-        let flipped = Vec::from_iter(
-            (0..fault.with.bits.unwrap_or(1)).filter_map(|_| node.disk().rot_record(dir, *end)),
-        );
+        let is_rot = fault.fault == FaultKind::BitRot;
+        let corrupt = |_| match is_rot {
+            true => node.disk().rot_record(dir, *end),
+            false => node.disk().misplace_batch(dir, *end),
+        };
+        let flipped = Vec::from_iter((0..fault.with.bits.unwrap_or(1)).filter_map(corrupt));
         if flipped.is_empty() {
             return;
         }
         self.record_fault(fault, &format!("of {dir} at offsets {flipped:?}"));
-        effects::add(
-            if dir.starts_with("__") {
-                "internal topic bit"
-            } else {
-                "bit"
-            },
-            flipped.len() as u64,
-        );
+        let unit = match is_rot {
+            true if dir.starts_with("__") => "internal topic bit",
+            true => "bit",
+            false => "write",
+        };
+        effects::add(unit, flipped.len() as u64);
         ground_truth::with(|it| it.set_rotten(node.id(), dir, true));
         self.record_rot(fault, dir);
         clock.sleep(fault.lasts.0).await;
@@ -94,11 +95,8 @@ impl Harness {
             .disk()
             .rot(files, fault.with.bits.unwrap_or(1));
         for (path, bit) in flipped {
-            let what = format!("bit {bit} of {path} has flipped");
             self.record_fault(fault, &format!("of bit {bit} of {path}"));
             effects::add("bit", 1);
-            self.record_possible_loss(what);
-            self.record_rot(fault, path.rsplit('/').nth(1).unwrap_or_default());
         }
     }
 }

@@ -9,7 +9,6 @@ impl Harness {
     pub(super) fn misdirect(&self, fault: &Fault) {
         let files = fault.with.files.as_deref().unwrap_or(FILES);
         self.record_fault(fault, "armed for the next write");
-        self.record_possible_loss(format!("the next write to {files} is misdirected"));
         let (disk, kind) = (self.server(&fault.node).node().disk().clone(), fault.fault);
         disk.misdirect_next(files);
         let before = disk.hits(kind);

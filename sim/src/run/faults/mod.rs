@@ -58,9 +58,7 @@ impl Harness {
             K::Reconfigure => self.reconfigure(&fault).await,
             K::Reset => self.reset(&fault),
             K::HalfOpen => self.half_open(&fault),
-            K::BitRot if !self.expects_damage() => self.rot_one_replica(&fault).await,
-            K::BitRot => self.rot(&fault),
-            K::MisdirectedWrite => self.misdirect(&fault),
+            K::BitRot | K::MisdirectedWrite => self.corrupt(&fault).await,
             K::ClockJump => self.jump(&fault),
             K::HoldMessage => self.intercept_messages(&fault, Treatment::Hold).await,
             K::DropMessage => self.intercept_messages(&fault, Treatment::Drop).await,
@@ -111,6 +109,14 @@ impl Harness {
                 self.hold_condition(&fault, clock::condition(self, &fault))
                     .await;
             }
+        }
+    }
+
+    async fn corrupt(&self, fault: &Fault) {
+        match fault.fault {
+            _ if !self.expects_damage() => self.rot_one_replica(fault).await,
+            FaultKind::BitRot => self.rot(fault),
+            _ => self.misdirect(fault),
         }
     }
 

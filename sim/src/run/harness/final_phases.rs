@@ -93,6 +93,8 @@ impl Harness {
         }
         if !self.expects_damage() {
             self.check_idle_cluster().await;
+        } else if self.scenario().write_restriction().is_none() {
+            self.write_to_every_partition().await;
         }
         self.wait_for_session_consumers(within).await;
         self.stops().readers.send_replace(true);

@@ -17,7 +17,7 @@ use super::{application::Main, clients::Client, faults::Conditions};
 use crate::{
     effects,
     event::{EventKind, NodeId, TopicPartition, WorkloadEvent},
-    ground_truth::{Finding, GroundTruth},
+    ground_truth::{self, Finding, GroundTruth},
     net::Link,
     probes,
     scenario::{FAULTS_STREAM, Fault, Scenario, Span, Topic, Workload},
@@ -232,6 +232,13 @@ impl Harness {
 
     pub(super) fn expects_damage(&self) -> bool {
         self.inner.scenario.expect.damaged
+    }
+
+    /// Whether a fault may have destroyed durable data of this partition.
+    pub(super) fn is_destroyed(&self, partition: &impl ToString) -> bool {
+        self.expects_damage()
+            && ground_truth::with(|it| it.losses().is_destroyed(&partition.to_string()))
+                != Some(false)
     }
 
     pub(super) fn checker_node(&self) -> &Node {

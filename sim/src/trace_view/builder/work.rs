@@ -71,6 +71,8 @@ impl ViewBuilder<'_> {
             | WorkloadEvent::InSyncKnown { partition, .. }
             | WorkloadEvent::Unwanted { partition, .. }
             | WorkloadEvent::ReplicaRotted { partition }
+            | WorkloadEvent::DamageLocated { partition, .. }
+            | WorkloadEvent::ReplicaCut { partition, .. }
             | WorkloadEvent::UncleanElection { partition, .. }
             | WorkloadEvent::NewsKnown { partition, .. }
             | WorkloadEvent::DamageTold {

@@ -14,7 +14,7 @@ use super::{
     Abandon, Tenant,
     model::{GROUP, TRANSACTIONAL_ID},
 };
-use crate::workload::raw::RawClient;
+use crate::{ground_truth, workload::raw::RawClient};
 
 impl Tenant {
     fn may_join(&self) -> bool {
@@ -145,6 +145,41 @@ impl Tenant {
         probe!(StreamsGroupHeartbeatRequest, 0, group_id: group(), member_id: member(), member_epoch: 1);
         probe!(ShareFetchRequest, 1, group_id: Some(group()), member_id: Some(member()), share_session_epoch: 1);
         probe!(ShareAcknowledgeRequest, 1, group_id: Some(group()), member_id: Some(member()), share_session_epoch: 1);
-        Ok(())
+        self.probe_share_fetch(session).await
+    }
+
+    /// Opens a share session for the workload's topic, and closes it.
+    async fn probe_share_fetch(&self, session: &mut RawClient) -> Result<(), Abandon> {
+        let topic_id = ground_truth::with(|it| it.topic_id(&self.plan.topic))
+            .flatten()
+            .ok_or(Abandon)?;
+        let mut request = ShareFetchRequest {
+            group_id: Some(GROUP.into()),
+            member_id: Some(
+                Uuid::from_parts(2, self.plan.number.into())
+                    .to_string()
+                    .into(),
+            ),
+            max_records: 1,
+            batch_size: 1,
+            topics: vec![share_fetch_request::FetchTopic {
+                topic_id,
+                partitions: vec![Default::default()],
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        let response = self.call(session, &request, 1).await?;
+        if response.error_code != 0 {
+            return Ok(());
+        }
+        let mut partitions = response.responses.iter().flat_map(|it| &it.partitions);
+        let is_allowed = self.may_join() && self.may_on_topic(Operation::READ);
+        self.compare(
+            "ShareFetch",
+            Ok((is_allowed, partitions.next().map(|it| it.error_code))),
+        )?;
+        (request.share_session_epoch, request.topics) = (-1, Vec::new());
+        self.call(session, &request, 1).await.map(drop)
     }
 }

@@ -9,6 +9,8 @@ mod model;
 mod probes;
 mod quota;
 mod requests;
+mod revocation;
+mod transaction;
 
 use std::time::Duration;
 
@@ -33,7 +35,7 @@ const WRONG_THROTTLING: &str = "wrong_throttling";
 pub(crate) const INVARIANTS: [(&str, &str); 3] = [
     (
         WRONG_AUTHENTICATION,
-        "A broker accepts a user's current password, and no other.",
+        "A broker accepts a user's current password and tokens, and no other.",
     ),
     (
         WRONG_AUTHORIZATION,
@@ -46,7 +48,7 @@ pub(crate) const INVARIANTS: [(&str, &str); 3] = [
 ];
 
 /// A broker may have forwarded a slower request twice, and one copy may still be in flight.
-const CERTAIN_WITHIN: Duration = Duration::from_millis(1500);
+pub(super) const CERTAIN_WITHIN: Duration = Duration::from_millis(1500);
 
 /// How often a tenant tries to reach a broker that has applied its last change.
 const ATTEMPTS_MAX: u32 = 100;
@@ -64,6 +66,10 @@ pub(crate) struct TenantPlan {
     /// Whether committed metadata survives every fault of the run.
     pub(crate) is_durable: bool,
     pub(crate) is_fault_free: bool,
+    /// Whether the run has the topics of the transactional clients.
+    pub(crate) has_transactions: bool,
+    /// Whether a clock jump or a setting can end a token within the run.
+    pub(crate) may_expire_tokens: bool,
 }
 
 /// The model no longer describes the current user.
@@ -130,6 +136,13 @@ impl Tenant {
     async fn exercise_user(&mut self) -> Result<(), Abandon> {
         let mut session = None;
         self.change_password().await?;
+        if self.random.chance(1, 5) {
+            self.change_acls().await?;
+            return self.revoke_credentials().await;
+        }
+        if self.plan.has_transactions {
+            self.transact().await?;
+        }
         for _ in 0..self.random.within(1..=10) {
             if self.random.chance(1, 5) {
                 self.change_password().await?;
@@ -200,7 +213,6 @@ impl Tenant {
     }
 
     async fn change_acls(&mut self) -> Result<(), Abandon> {
-        self.change += 1;
         while self.model.acls.len() > self.random.index(10) {
             let acl = self.model.acls[self.random.index(self.model.acls.len())].clone();
             self.model.acls.retain(|it| *it != acl);
@@ -217,6 +229,11 @@ impl Tenant {
                     .random_acl(&self.user, &self.plan.topic, &mut self.random),
             );
         }
+        self.create_acls(added).await
+    }
+
+    async fn create_acls(&mut self, mut added: Vec<Acl>) -> Result<(), Abandon> {
+        self.change += 1;
         self.model.acls.extend(added.iter().cloned());
         added.push(self.marker());
         let results = self
@@ -257,7 +274,8 @@ impl Tenant {
                 let mut client =
                     RawClient::new(self.io.clone(), self.plan.brokers[broker].1.clone());
                 let password = self.passwords[1].to_string();
-                let login = requests::log_in(&mut client, (&self.user, &password), &mut self.hash);
+                let login =
+                    requests::log_in(&mut client, (&self.user, &password), false, &mut self.hash);
                 session = (login.await == Ok(true)).then_some((client, broker));
             }
             if let Some((mut client, broker)) = session.take() {
@@ -284,7 +302,7 @@ impl Tenant {
         for (accepted, password) in accepted.iter_mut().zip(self.passwords) {
             let (mut client, mut hash) = (connect(), PasswordHash::default());
             let login = (&*self.user, &*password.to_string());
-            *accepted = requests::log_in(&mut client, login, &mut hash).await?;
+            *accepted = requests::log_in(&mut client, login, false, &mut hash).await?;
         }
         if self.honors_marker(&mut connect()).await.is_ok() {
             return Err(self.report(

@@ -18,7 +18,7 @@ use ottla_wire::messages::{
 
 use crate::workload::raw::{RawClient, RawError};
 
-const MECHANISM: ScramMechanism = ScramMechanism::Sha256;
+pub(super) const MECHANISM: ScramMechanism = ScramMechanism::Sha256;
 
 /// No topic has this partition, so an allowed request for it has no effect.
 pub(super) const NO_PARTITION: i32 = 9999;
@@ -116,14 +116,19 @@ pub(super) fn produce(topic: &str, index: i32, records: Bytes) -> ProduceRequest
 pub(super) async fn log_in(
     client: &mut RawClient,
     (user, password): (&str, &str),
+    is_token: bool,
     hash: &mut PasswordHash,
 ) -> Result<bool, RawError> {
     let handshake = SaslHandshakeRequest {
         mechanism: MECHANISM.name().into(),
     };
     client.call(&handshake, 1).await?;
-    let mut exchange =
-        ClientExchange::scram(MECHANISM, (user, &Secret::from(password)), false, b"nonce");
+    let mut exchange = ClientExchange::scram(
+        MECHANISM,
+        (user, &Secret::from(password)),
+        is_token,
+        b"nonce",
+    );
     let mut token = Bytes::new();
     // A wrong password cannot verify the server's signature, so only the error codes count.
     while let Ok(ClientStep::Send(message, next)) = exchange.step(&token, hash) {

@@ -33,7 +33,7 @@ const ATTEMPTS_MAX: u32 = 60;
 
 /// What a request does.
 #[derive(Clone, Debug)]
-pub(super) enum Step {
+pub(crate) enum Step {
     /// Creates the topic of a coordinator, by key type.
     FindCoordinator(i8),
     /// With `true` the producer names its current epoch.
@@ -51,11 +51,11 @@ pub(super) enum Step {
 
 /// A request, which can be sent again at any time.
 #[derive(Clone, Debug)]
-pub(super) struct Message {
-    pub(super) id: Str,
-    pub(super) producer: ProducerIdAndEpoch,
-    pub(super) is_version_2: bool,
-    pub(super) step: Step,
+pub(crate) struct Message {
+    pub(crate) id: Str,
+    pub(crate) producer: ProducerIdAndEpoch,
+    pub(crate) is_version_2: bool,
+    pub(crate) step: Step,
 }
 
 /// A connection for each destination, so that each finds its broker once.
@@ -154,7 +154,10 @@ impl Message {
         response
     }
 
-    async fn send_once(&self, raw: &mut RawClient) -> Result<(i16, ProducerIdAndEpoch), RawError> {
+    pub(crate) async fn send_once(
+        &self,
+        raw: &mut RawClient,
+    ) -> Result<(i16, ProducerIdAndEpoch), RawError> {
         let (
             transactional_id,
             ProducerIdAndEpoch {

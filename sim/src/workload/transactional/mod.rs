@@ -1,7 +1,7 @@
 //! The transactional clients: transactors build their own requests, and copiers use `ottla-client`.
 
 pub(crate) mod copier;
-mod messages;
+pub(super) mod messages;
 pub(crate) mod transactor;
 
 use std::time::Duration;
@@ -33,10 +33,9 @@ pub(crate) struct TransactionPlan {
     /// Whether the cluster has `transaction.version` 2.
     pub(crate) has_version_2: bool,
     pub(crate) is_fault_free: bool,
-    pub(crate) has_clock_faults: bool,
 }
 
-fn record(name: &str, intent: Intent) {
+pub(super) fn record(name: &str, intent: Intent) {
     ground_truth::with(|it| it.ledger.record(name, intent));
 }
 

@@ -108,8 +108,8 @@ impl Transactor<'_> {
 
     /// Whether a timeout, an expired id or a delayed request can have ended the producer.
     fn may_be_fenced(&self) -> bool {
-        self.plan.has_clock_faults
-            || self.plan.client.io.now().monotonic.since(self.idle_at) >= TIMEOUT
+        let skew = ground_truth::with(|it| it.clock_spread()).unwrap_or_default();
+        self.plan.client.io.now().monotonic.since(self.idle_at) + skew >= TIMEOUT
             || super::unanswered(&self.sender.id, |it| *it) != Some(0)
             || ground_truth::with(|it| it.has_intact_transactions()) != Some(true)
     }
