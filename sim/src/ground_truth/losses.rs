@@ -30,6 +30,8 @@ pub(crate) struct Losses {
     destroyed: BTreeSet<String>,
     /// The partition, the leader epoch and the event of each unclean election.
     elections: Vec<((Uuid, i32), i32, WorkloadEvent)>,
+    /// The leader epoch of each such election whose winner has not begun to lead.
+    unsettled: BTreeMap<(Uuid, i32), i32>,
 }
 
 impl Losses {
@@ -135,18 +137,44 @@ impl GroundTruth {
             return;
         }
         losses.harmed.insert(dir.clone());
+        losses.unsettled.insert(key, now.leader_epoch);
+        self.give_up_records(key, now);
+    }
+
+    /// A replica outside the ISR may be discarding its log when it is elected.
+    pub(super) fn settle_elections(&mut self, has_changed_files: bool) {
+        for (key, epoch) in std::mem::take(&mut self.cluster.losses.unsettled) {
+            let Some((dir, now)) = self
+                .partitions
+                .get(&key)
+                .filter(|it| it.1.leader_epoch == epoch)
+            else {
+                continue;
+            };
+            let offsets = self.offsets_on(now.leader, topic_of(dir), key.1);
+            if offsets.is_none_or(|it| it.leader_epoch < epoch) {
+                self.cluster.losses.unsettled.insert(key, epoch);
+                if has_changed_files {
+                    self.give_up_records(key, &now.clone());
+                }
+            }
+        }
+    }
+
+    fn give_up_records(&mut self, key: (Uuid, i32), now: &PartitionImage) {
+        let dir = &self.partitions[&key].0;
         let elected = WorkloadEvent::UncleanElection {
             partition: TopicPartition {
-                topic: topic.into(),
+                topic: topic_of(dir).into(),
                 partition: key.1,
             },
             offset: self.commits.rewind(&self.cluster, (key, dir), now),
         };
-        self.cluster
-            .losses
-            .elections
-            .push((key, now.leader_epoch, elected.clone()));
-        self.cluster.recorder.work(NodeId::WORLD, elected);
+        let election = (key, now.leader_epoch, elected.clone());
+        if !self.cluster.losses.elections.contains(&election) {
+            self.cluster.losses.elections.push(election);
+            self.cluster.recorder.work(NodeId::WORLD, elected);
+        }
     }
 
     /// As in Kafka, a deposed leader commits with its own ISR until it learns of an unclean

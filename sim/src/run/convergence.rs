@@ -203,7 +203,7 @@ impl Harness {
                 let waits = ground_truth::with(|it| it.awaits_mishandled_leader(&name.to_string()));
                 if waits == Some(true)
                     && (one.replicas.len() == 1 || min_isr.is_some_and(|it| it == "1"))
-                    || self.has_shared_diverging_tail(&name.to_string(), &one.replicas)
+                    || self.has_shared_diverging_tail(&name.to_string(), one)
                 {
                     // The caller's loop retries on failure.
                     let _ = admin
@@ -214,9 +214,9 @@ impl Harness {
         }
     }
 
-    /// Whether two replicas end with records that a third has replaced in a later epoch. If that
-    /// one's disk were an older copy, the two could have committed them since.
-    fn has_shared_diverging_tail(&self, dir: &str, replicas: &[i32]) -> bool {
+    /// Whether two replicas, or one of only two, end with records that another has replaced before the
+    /// last leader's epoch. If that one's disk were an older copy, they could be committed by now.
+    fn has_shared_diverging_tail(&self, dir: &str, partition: &Partition) -> bool {
         if ground_truth::with(|it| it.has_eligible_replica(dir)) != Some(false) {
             return false;
         }
@@ -238,13 +238,13 @@ impl Harness {
                 });
             last
         };
-        let tails = Vec::from_iter(replicas.iter().filter_map(last_epoch));
+        let tails = Vec::from_iter(partition.replicas.iter().filter_map(last_epoch));
         tails.iter().any(|(epoch, offsets)| {
-            tails
+            let holders = tails
                 .iter()
-                .filter(|it| it.0 < *epoch && it.1.end > offsets.start)
-                .count()
-                > 1
+                .filter(|it| it.0 < *epoch && it.1.end > offsets.start);
+            epoch + 1 < partition.leader_epoch
+                && holders.count() > usize::from(partition.replicas.len() > 2)
         })
     }
 
