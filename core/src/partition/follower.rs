@@ -135,6 +135,7 @@ impl Partition {
         if self.on_comparison(now, &leader, out)
             || !self.check_rejoin(now, to, &leader, out)
             || self.discards_slow_copy(now, to, &leader, out)
+            || self.discards_unverifiable_tail(to, &leader, out)
         {
             return self.maybe_fetch(out);
         }
@@ -205,6 +206,29 @@ impl Partition {
             true => self.fetch_loop.back_off(now),
             false => self.truncate_to(now, offset, log_start, out),
         }
+    }
+
+    /// A leader that has deleted the offsets of an earlier leader's uncommitted records cannot
+    /// detect a divergence there. Their producer state must not stay: as leader, this replica
+    /// would acknowledge their retries without storing them.
+    fn discards_unverifiable_tail(
+        &mut self,
+        fetch: &ReplicaFetch,
+        leader: &LeaderLog,
+        out: &mut Vec<Output>,
+    ) -> bool {
+        let (end, leader_start, remote) =
+            (self.log.log_end(), leader.log_start, &self.config.remote);
+        let discards = end <= leader_start
+            && self.replication.shares_log_start()
+            && self.replication.high_watermark() < end
+            && fetch.last_epoch.is_some_and(|it| it < fetch.epoch)
+            && (!remote.is_readable() || remote.is_out_of_sync)
+            && matches!(&leader.found, Found::Records(it) if !self.ends_within(it));
+        if discards {
+            self.truncate_fully_and_start_at(leader_start, out);
+        }
+        discards
     }
 
     /// Whether the local log ends inside the first batch of `records`. If so, the logs diverged,
