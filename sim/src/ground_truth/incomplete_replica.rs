@@ -139,8 +139,8 @@ impl Commits {
                 self.tails.insert((key, id), Committed { end, epoch });
             }
             if end <= committed.end {
-                // A leader forgets the epochs of deleted records. As in Kafka, a follower may then
-                // keep other records at those offsets, below its log start offset.
+                // A leader forgets the epochs of deleted records. A follower may have other
+                // records at those offsets until its next fetch.
                 committed.epoch.take_if(|_| start >= committed.end);
                 continue;
             }
@@ -176,13 +176,16 @@ impl Commits {
         (key, dir): ((Uuid, i32), &str),
         partition: &PartitionImage,
     ) -> i64 {
-        let history = self.history.entry(key).or_default();
+        let (history, scans) = (self.history.entry(key).or_default(), &mut self.scans);
         let disk = cluster.server(partition.leader).map(|it| it.node.disk());
-        let is_lost = |it: &mut Committed| {
+        let mut is_lost = |it: &mut Committed| {
             it.epoch.is_none()
                 || disk.and_then(|disk| cached_epoch(disk, dir, it.end - 1)) != it.epoch
+                || !cluster.scenario.defers_syncs(topic_of(dir))
+                    && disk
+                        .is_some_and(|disk| !disk_holds(scans, (partition.leader, disk), dir, *it))
         };
-        while history.pop_if(is_lost).is_some() {}
+        while history.pop_if(&mut is_lost).is_some() {}
         let kept = history.last().copied().unwrap_or_default();
         self.partitions.insert(key, kept);
         self.unclean_epochs.insert(key, partition.leader_epoch);
@@ -230,6 +233,10 @@ impl Commits {
             if self.holds(cluster, id, dir, committed)
                 || is_deferred && cluster.server(id).is_some_and(is_cached)
             {
+                // Until recovery, torn records look whole: these checks verify no checksum.
+                if cluster.running(id).is_none() {
+                    continue;
+                }
                 self.excused.remove(&(key, id));
                 if removed.is_some_and(|it| it.end <= committed.end) {
                     self.removed_tails.remove(&(key, id));

@@ -207,6 +207,11 @@ pub(super) struct Tiers {
 }
 
 impl Tiers {
+    /// A follower can read a new log start offset from the store before its leader adopts it.
+    pub(super) fn log_start(&self, key: PartitionKey) -> Option<i64> {
+        Some(self.logs.get(&key)?.manifest.as_ref()?.log_start())
+    }
+
     pub(super) fn new(scenario: &Scenario) -> Self {
         Self {
             logs: BTreeMap::new(),

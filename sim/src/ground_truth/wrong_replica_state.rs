@@ -76,7 +76,11 @@ impl GroundTruth {
                 offsets.high_watermark,
             );
         }
-        if let Some(start) = handle.earliest_offset().filter(|it| *it > log.start) {
+        if let Some(start) = handle
+            .earliest_offset()
+            .max(self.tiers.log_start(key))
+            .filter(|it| *it > log.start)
+        {
             super::retention::check_deletion(
                 &mut self.cluster,
                 (id, handle),

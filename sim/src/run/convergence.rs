@@ -214,8 +214,8 @@ impl Harness {
         }
     }
 
-    /// Whether two replicas, or one of only two, end with records that another has replaced before the
-    /// last leader's epoch. If that one's disk were an older copy, they could be committed by now.
+    /// Whether two replicas, or one of only two, end with records that another has replaced before
+    /// the last leader's epoch. If that one's disk were an older copy, they could be committed.
     fn has_shared_diverging_tail(&self, dir: &str, partition: &Partition) -> bool {
         if ground_truth::with(|it| it.has_eligible_replica(dir)) != Some(false) {
             return false;
