@@ -219,14 +219,26 @@ impl Partition {
     ) -> bool {
         let (end, leader_start, remote) =
             (self.log.log_end(), leader.log_start, &self.config.remote);
+        let (start, consent) = (self.log.log_start(), self.config.consent);
         let discards = end <= leader_start
             && self.replication.shares_log_start()
-            && self.replication.high_watermark() < end
+            && start < end
+            && (self.replication.high_watermark() < end
+                || consent.is_out_of_sync && consent.unclean_epoch > fetch.last_epoch)
             && fetch.last_epoch.is_some_and(|it| it < fetch.epoch)
             && (!remote.is_readable() || remote.is_out_of_sync)
             && matches!(&leader.found, Found::Records(it) if !self.ends_within(it));
         if discards {
-            self.truncate_fully_and_start_at(leader_start, out);
+            // After a crash, the leader's start offset would make the tail look committed, so the
+            // records go first. A replica that can be elected must not lower its end offset.
+            self.truncate_fully_and_start_at(
+                if consent.is_out_of_sync {
+                    start
+                } else {
+                    leader_start
+                },
+                out,
+            );
         }
         discards
     }
