@@ -149,6 +149,11 @@ impl DiskDevice {
         self.lock().may_have_failed
     }
 
+    /// An operation can outlast the fault that has slowed it by this much.
+    pub(crate) fn longest_delay(&self) -> Duration {
+        self.lock().longest_delay
+    }
+
     /// The currently active faults.
     #[must_use]
     pub fn faults(&self) -> DiskFaults {

@@ -42,6 +42,7 @@ pub(super) struct DiskState {
     pub(super) misdirection: Option<Misdirection>,
     /// The disk has failed, been full or lost durable data, or has had a fault that allowed this.
     pub(super) may_have_failed: bool,
+    pub(super) longest_delay: Duration,
     /// Each file must be synced separately.
     pub(super) syncfs_disabled: bool,
 }
@@ -127,6 +128,7 @@ impl DiskState {
             capacity,
             misdirection: None,
             may_have_failed: false,
+            longest_delay: Duration::ZERO,
             syncfs_disabled: false,
         }
     }
@@ -186,7 +188,9 @@ impl DiskState {
             FaultKind::SlowDisk,
             self.faults.slow > 1 && !delay.is_zero(),
         );
-        delay * self.faults.slow.max(1)
+        let delay = delay * self.faults.slow.max(1);
+        self.longest_delay = self.longest_delay.max(delay);
+        delay
     }
 
     /// Whether an operation blocks on a stalled device. This applies to all device operations, and

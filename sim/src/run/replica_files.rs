@@ -53,7 +53,12 @@ impl Harness {
                     )
                 })
         };
-        self.expect_within(MATCH_TIMEOUT, overdue).await;
+        let delays = self
+            .servers()
+            .iter()
+            .map(|it| it.node().disk().longest_delay());
+        self.expect_within(MATCH_TIMEOUT + delays.max().unwrap_or_default(), overdue)
+            .await;
     }
 
     /// The cluster must be idle.

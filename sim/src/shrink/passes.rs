@@ -130,7 +130,12 @@ fn shifted(scenario: &Scenario, by: Duration) -> Option<Scenario> {
         ..scenario.clone()
     };
     shifted.workload.duration = Span(scenario.workload.duration.0.checked_sub(by)?);
-    Some(shifted)
+    for period in shifted.schedule.values_mut() {
+        for time in period.until.iter_mut().chain([&mut period.from]) {
+            time.0 = time.0.saturating_sub(by);
+        }
+    }
+    Scenario::from_table(shifted.to_table())
 }
 
 /// Drops or lowers all keys outside the faults.

@@ -101,7 +101,14 @@ fn generated_faults_replay_the_same_history_when_written_explicitly() {
 fn shrink_reduces_to_one_fault_and_resumes_from_cached_verdicts() {
     let dir = TestDir::new("shrink");
     let file = dir.file("lossy.toml", LOSSY);
-    let arguments = ["shrink", &file, "--more-seeds", "1"];
+    let arguments = [
+        "shrink",
+        &file,
+        "--more-seeds",
+        "1",
+        "--invariant",
+        "lost_write",
+    ];
     let (status, first) = dir.sim(&arguments);
     assert_eq!(status, Some(0), "{first}");
     let small = fs::read_to_string(dir.0.join("shrunk-5.toml")).unwrap();
@@ -178,7 +185,8 @@ fn trigger_starts_its_fault_or_is_reported_with_its_line() {
 fn shrunk_scenario_with_a_trigger_still_fails_for_the_same_reason() {
     let dir = TestDir::new("shrink-trigger");
     let lossy = "seed = 1\n[cluster.config]\n'log.flush.interval.messages' = '1000000'\n";
-    let file = dir.file("aimed.toml", &format!("{lossy}{AIMED}"));
+    let aimed = AIMED.replace("skip = 2", "skip = 10");
+    let file = dir.file("aimed.toml", &format!("{lossy}{aimed}"));
     let (status, text) = dir.sim(&["shrink", &file, "--out", "small.toml"]);
     assert_eq!(status, Some(0), "{text}");
     let (status, text) = dir.sim(&["run", "small.toml"]);

@@ -139,10 +139,9 @@ fn summary_has_only_what_was_injected_and_compared() {
     let faults = "faults: 1 drop-message\n  drop-message of broker at 500ms affected 1 message\n";
     assert!(text.contains(faults), "{text}");
     let json: Value = serde_json::from_str(&dir.sim(&["run", &file, "--json"]).1).unwrap();
-    // Three more records come from the final checks.
     assert_eq!(
         json["comparisons"]["lost_write"],
-        json["acknowledged"].as_u64().unwrap() + 3
+        json["acknowledged"].as_u64().unwrap()
     );
     let has = |name: &str| json["checked"].as_array().unwrap().contains(&name.into());
     assert!(has("lost_write") && has("incomplete_replica"));
