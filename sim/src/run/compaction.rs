@@ -13,13 +13,24 @@ use crate::{
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Harness {
+    fn has_compaction_lag(&self, partition: &TopicPartition) -> bool {
+        self.scenario().topics.iter().any(|it| {
+            let lag = it.config.get("min.compaction.lag.ms");
+            it.name == partition.name() && lag.is_some_and(|it| it != "0")
+        })
+    }
+
+    /// A jump is permanent, so this broker finds the records too young for longer than the check.
+    fn has_jumped_back(&self, server: &Server) -> bool {
+        let now = self.world().clock().now();
+        let behind = self.checker_node().wall().at(now) - server.node().wall().at(now);
+        behind >= COMPACTION_TIMEOUT.as_millis() as i64
+    }
+
     /// How much later `min.compaction.lag.ms` can end. A broker that starts with a slow clock takes
     /// its correction for a jump, and keeps counting from the earlier time (`core/src/expiry.rs`).
     fn lag_from_slow_clocks(&self, partition: &TopicPartition) -> Duration {
-        let has_lag = self.scenario().topics.iter().any(|it| {
-            let lag = it.config.get("min.compaction.lag.ms");
-            it.name == partition.name() && lag.is_some_and(|it| it != "0")
-        });
+        let has_lag = self.has_compaction_lag(partition);
         let skews = self.scenario().faults.iter().filter(|it| {
             let is_target = |server: &Server| **server.node().name() == *it.node;
             has_lag && it.fault == FaultKind::ClockSkew && self.servers().iter().any(is_target)
@@ -47,7 +58,12 @@ impl Harness {
         let deadline = clock.now() + COMPACTION_TIMEOUT.as_nanos() as u64;
         for partition in self.keyed_partitions().into_iter().filter(is_eager) {
             let deadline = deadline + self.lag_from_slow_clocks(&partition).as_nanos() as u64;
-            for server in self.servers() {
+            let has_lag = self.has_compaction_lag(&partition);
+            for server in self
+                .servers()
+                .iter()
+                .filter(|it| !(has_lag && self.has_jumped_back(it)))
+            {
                 while let Some(offset) = first_superseded(server, &partition) {
                     if clock.now() > deadline {
                         let node = server.node().name();

@@ -122,6 +122,8 @@ impl Harness {
         if !self.is_single_node() {
             return;
         }
+        // As in Kafka, a tiered log keeps even an expired segment until it is uploaded.
+        self.wait_for_tiering().await;
         let mut raw = RawClient::new(self.checker_node().start(), self.bootstrap());
         for partition in self.partitions() {
             if self.has_retention(partition.name())
