@@ -275,23 +275,31 @@ impl Log {
             .segments
             .get(count)
             .map_or(self.log_end, |segment| segment.base);
-        // A snapshot below the first segment is of no use to recovery.
-        let kept = self.snapshots.split_off(&first);
-        let snapshots = core::mem::replace(&mut self.snapshots, kept);
-        let mut files: Vec<_> = snapshots
-            .into_iter()
-            .map(FileName::ProducerSnapshot)
-            .collect();
+        let mut files = Vec::new();
         for segment in self.segments.drain(..count) {
             self.sealed_bytes -= segment.size;
+            // A snapshot outlives its segment, which a recovery may have to replay from it.
+            files.extend(take_snapshots_below(&mut self.snapshots, segment.base));
             files.extend(segment.files());
             // Sync after each deletion. A power loss may keep any subset of unsynced deletions,
             // which would leave a gap.
             out.extend([Effect::Delete(core::mem::take(&mut files)), Effect::SyncDir]);
         }
+        files.extend(take_snapshots_below(&mut self.snapshots, first));
+        out.extend((!files.is_empty()).then_some(Effect::Delete(files)));
         self.log_start = self.log_start.max(first);
         if self.epochs.truncate_from_start(self.log_start) {
             out.push(self.epochs_effect());
         }
     }
+}
+
+fn take_snapshots_below(
+    snapshots: &mut BTreeSet<i64>,
+    offset: i64,
+) -> impl Iterator<Item = FileName> {
+    let kept = snapshots.split_off(&offset);
+    core::mem::replace(snapshots, kept)
+        .into_iter()
+        .map(FileName::ProducerSnapshot)
 }
