@@ -311,7 +311,8 @@ fn retention_deletes_many_segments_in_bounded_rounds() {
     }
     run_retention(&mut world, 0);
     for round in 0.. {
-        assert!(deletions(&world).len() <= 16 && round < 5);
+        let files = deletions(&world).into_iter().flatten();
+        assert!(files.filter(|it| matches!(it, FileName::Log(_))).count() <= 16 && round < 5);
         world.run_until_idle();
         if world.partition.log().size() == 0 {
             break;
