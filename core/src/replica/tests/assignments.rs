@@ -272,7 +272,9 @@ impl World {
     /// The controller's handling of a request.
     fn serve(&mut self, request: &[DirectoryData]) -> AssignReplicasToDirsResponse {
         let (directory, mut error_code) = (request[0].id, 0);
-        if directory != Uuid::LOST_DIR {
+        if directory == self.directory() {
+            // The controller writes no record for a repeated assignment.
+        } else if directory != Uuid::LOST_DIR {
             self.commit(directory, self.controller.isr.to_vec());
         } else if is_intact(request) && self.controller.isr[..] == [ME] {
             error_code = LAST_IN_SYNC as i16;
@@ -387,6 +389,28 @@ fn last_isr_member_with_a_full_disk_keeps_leading_although_its_metadata_is_stale
     assert!(world.request.is_some());
     world.converge();
     assert_eq!((world.controller.leader, world.resignations), (ME, 0));
+}
+
+#[test]
+fn reports_end_after_a_backlog_of_stale_metadata() {
+    use Event::*;
+    let offline = || SetFault(Some(Fault::Offline));
+    for backlog in [5, 50] {
+        let mut world = World::latest();
+        [PeerFails, offline(), SetFault(None), Deliver, Deliver]
+            .into_iter()
+            .chain((0..backlog).map(|_| CatchUp))
+            .chain([
+                offline(),
+                Propagate,
+                Deliver,
+                SetFault(Some(Fault::DiskFull)),
+                PeerFails,
+            ])
+            .for_each(|event| world.apply(event));
+        world.converge();
+        assert!(world.request.is_none() && world.unapplied.is_empty());
+    }
 }
 
 #[test]
