@@ -47,7 +47,7 @@ type Scopes<'a> = BTreeMap<&'a TopicPartition, (usize, i64)>;
 
 /// The injected damage that the broker has reported. `None` if that may be anywhere.
 fn reported<'a>(work: &[&'a WorkloadEvent]) -> Option<Scopes<'a>> {
-    let (mut damaged, mut told, mut unlocated) = (Scopes::new(), Vec::new(), 0);
+    let (mut damaged, mut reported, mut unlocated) = (Scopes::new(), Vec::new(), 0);
     for (index, event) in work.iter().enumerate() {
         let mut widen = |partition, offset: i64| {
             let scope = damaged.entry(partition).or_insert((index, offset));
@@ -65,7 +65,7 @@ fn reported<'a>(work: &[&'a WorkloadEvent]) -> Option<Scopes<'a>> {
             } if unlocated > 0 => return None,
             WorkloadEvent::DamageTold {
                 partition: None, ..
-            } => told.extend(damaged.keys().copied()),
+            } => reported.extend(damaged.keys().copied()),
             WorkloadEvent::DamageTold {
                 partition: Some(partition),
                 ..
@@ -74,12 +74,12 @@ fn reported<'a>(work: &[&'a WorkloadEvent]) -> Option<Scopes<'a>> {
                 if unlocated > 0 {
                     damaged.insert(partition, (0, 0));
                 }
-                told.extend(damaged.contains_key(partition).then_some(partition));
+                reported.extend(damaged.contains_key(partition).then_some(partition));
             }
             _ => {}
         }
     }
-    damaged.retain(|partition, _| told.contains(partition));
+    damaged.retain(|partition, _| reported.contains(partition));
     Some(damaged)
 }
 

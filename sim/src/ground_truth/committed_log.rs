@@ -22,6 +22,8 @@ pub(crate) struct CommittedLog {
     pub(super) has_gap: bool,
     /// Where the last batch ended in its segment.
     position: usize,
+    /// The leader epoch of the unclean election whose winner's log this is, or 0.
+    pub(super) history: i32,
 }
 
 /// One producer after a replay.
@@ -53,6 +55,24 @@ impl CommittedLog {
                 }
             }
         });
+    }
+
+    /// Drops the batches that an unclean leader lacks. `epoch_of` describes its records in `local`.
+    pub(super) fn rewind(
+        &mut self,
+        history: i32,
+        local: Range<i64>,
+        epoch_of: impl Fn(i64) -> Option<i32>,
+    ) {
+        // Logs that agree at one offset agree below it.
+        let shared = self.headers.iter().rposition(|it| {
+            local.contains(&it.last_offset())
+                && epoch_of(it.last_offset()) == Some(it.partition_leader_epoch)
+        });
+        self.headers.truncate(shared.map_or(0, |at| at + 1));
+        self.end = self.headers.last().map_or(0, BatchHeader::next_offset);
+        self.has_gap |= self.end < local.start;
+        self.history = history;
     }
 
     fn push(&mut self, header: BatchHeader) {
@@ -197,6 +217,29 @@ mod tests {
     use ottla_wire::records::BatchBuilder;
 
     use super::*;
+
+    #[test]
+    fn unclean_election_keeps_the_batches_that_the_winner_shares() {
+        for (local, diverges_at, expected) in [
+            (0..2, 9, (2, false)),
+            (1..4, 3, (3, false)),
+            (0..4, 0, (0, false)),
+            (2..4, 2, (0, true)),
+        ] {
+            let mut log = CommittedLog::default();
+            for offset in 0..4 {
+                let mut batch = BatchBuilder::new().base_offset(offset);
+                batch.push(0, None, None).unwrap();
+                let header = batches(&batch.build()).next().unwrap().0;
+                log.push(BatchHeader {
+                    partition_leader_epoch: 1,
+                    ..header
+                });
+            }
+            log.rewind(2, local, |at| Some((at < diverges_at).into()));
+            assert_eq!((log.end, log.has_gap), expected);
+        }
+    }
 
     #[test]
     fn producer_state_must_equal_a_replay_of_the_retained_batches() {

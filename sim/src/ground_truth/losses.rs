@@ -26,12 +26,14 @@ pub(crate) struct Losses {
     /// The one broker whose replica is corrupt. The partition itself is intact.
     pub(super) rotten: BTreeMap<String, i32>,
     harmed: BTreeSet<String>,
+    /// The leader epoch of each partition's last unclean election.
+    unclean_epochs: BTreeMap<String, i32>,
     /// The partitions whose durable data a fault has destroyed.
     destroyed: BTreeSet<String>,
     /// The partition, the leader epoch and the event of each unclean election.
     elections: Vec<((Uuid, i32), i32, WorkloadEvent)>,
     /// The leader epoch of each such election whose winner has not begun to lead.
-    unsettled: BTreeMap<(Uuid, i32), i32>,
+    pending_elections: BTreeMap<(Uuid, i32), i32>,
 }
 
 impl Losses {
@@ -40,7 +42,13 @@ impl Losses {
     }
 
     pub(crate) fn is_intact(&self, dir: &str) -> bool {
-        !self.is_damaged && !self.harmed.contains(dir)
+        self.intact_since(dir) == Some(0)
+    }
+
+    /// The leader epoch since which the partition has lost nothing, if that is known.
+    pub(super) fn intact_since(&self, dir: &str) -> Option<i32> {
+        (!self.is_damaged && !self.harmed.contains(dir))
+            .then(|| self.unclean_epochs.get(dir).copied().unwrap_or(0))
     }
 
     /// Whether all partitions of these topics are intact.
@@ -49,6 +57,7 @@ impl Losses {
             && !self
                 .harmed
                 .iter()
+                .chain(self.unclean_epochs.keys())
                 .any(|dir| topics.contains(&topic_of(dir)))
     }
 }
@@ -136,14 +145,14 @@ impl GroundTruth {
         if losses.has_converged || !is_permitted {
             return;
         }
-        losses.harmed.insert(dir.clone());
-        losses.unsettled.insert(key, now.leader_epoch);
+        losses.unclean_epochs.insert(dir.clone(), now.leader_epoch);
+        losses.pending_elections.insert(key, now.leader_epoch);
         self.give_up_records(key, now);
     }
 
     /// A replica outside the ISR may be discarding its log when it is elected.
-    pub(super) fn settle_elections(&mut self, has_changed_files: bool) {
-        for (key, epoch) in std::mem::take(&mut self.cluster.losses.unsettled) {
+    pub(super) fn track_pending_elections(&mut self, has_changed_files: bool) {
+        for (key, epoch) in std::mem::take(&mut self.cluster.losses.pending_elections) {
             let Some((dir, now)) = self
                 .partitions
                 .get(&key)
@@ -153,7 +162,7 @@ impl GroundTruth {
             };
             let offsets = self.offsets_on(now.leader, topic_of(dir), key.1);
             if offsets.is_none_or(|it| it.leader_epoch < epoch) {
-                self.cluster.losses.unsettled.insert(key, epoch);
+                self.cluster.losses.pending_elections.insert(key, epoch);
                 if has_changed_files {
                     self.give_up_records(key, &now.clone());
                 }

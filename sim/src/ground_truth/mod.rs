@@ -442,7 +442,7 @@ impl GroundTruth {
     }
 
     fn note_disk_changes(&mut self, node: NodeId, changes: &mut Changes) {
-        self.settle_elections(!changes.disks.is_empty());
+        self.track_pending_elections(!changes.disks.is_empty());
         for (path, offset) in &changes.damage {
             self.note_damage(path, *offset);
         }

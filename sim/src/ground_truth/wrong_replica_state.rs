@@ -64,11 +64,20 @@ impl GroundTruth {
     /// Updates the model from a replica that has changed, and checks the replica.
     pub(super) fn check_replica(&mut self, id: i32, handle: &Handle) -> Option<()> {
         let key = (handle.topic_id(), handle.name().partition);
-        let (dir, partition) = self
-            .partitions
-            .get(&key)
-            .filter(|it| self.cluster.losses.is_intact(&it.0))?;
+        let (dir, partition) = self.partitions.get(&key)?;
         let (log, offsets) = (self.logs.get_mut(&key)?, handle.offsets_if_open()?);
+        let history = self.cluster.losses.intact_since(dir)?;
+        // After an unclean election, only the new ISR is known to have the winner's records.
+        if history > 0
+            && !(offsets.leader_epoch >= history && partition.is_in_sync(id) && handle.is_online())
+        {
+            return None;
+        }
+        if log.history < history {
+            log.rewind(history, offsets.log_start..offsets.log_end, |it| {
+                handle.epoch_of(it)
+            });
+        }
         if offsets.high_watermark > log.end {
             log.extend(
                 self.cluster.server(id)?.node.disk(),
