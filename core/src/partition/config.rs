@@ -79,6 +79,9 @@ pub struct PartitionConfig {
     /// The losses that the user has accepted.
     #[doc(hidden)]
     pub consent: LossConsent,
+    /// The ELR in the metadata (KIP-966).
+    #[doc(hidden)]
+    pub eligible_leader_replicas: alloc::vec::Vec<i32>,
 }
 
 impl Default for PartitionConfig {
@@ -96,6 +99,7 @@ impl Default for PartitionConfig {
             unwritten_bytes_max: crate::limits::PARTITION_UNWRITTEN_BYTES_MAX,
             remote: RemoteConfig::default(),
             consent: LossConsent::default(),
+            eligible_leader_replicas: Default::default(),
         }
     }
 }

@@ -135,7 +135,6 @@ impl Partition {
         if self.on_comparison(now, &leader, out)
             || !self.check_rejoin(now, to, &leader, out)
             || self.discards_slow_copy(now, to, &leader, out)
-            || self.discards_unverifiable_tail(to, &leader, out)
         {
             return self.maybe_fetch(out);
         }
@@ -208,41 +207,6 @@ impl Partition {
         }
     }
 
-    /// A leader that has deleted the offsets of an earlier leader's uncommitted records cannot
-    /// detect a divergence there. Their producer state must not stay: as leader, this replica
-    /// would acknowledge their retries without storing them.
-    fn discards_unverifiable_tail(
-        &mut self,
-        fetch: &ReplicaFetch,
-        leader: &LeaderLog,
-        out: &mut Vec<Output>,
-    ) -> bool {
-        let (end, leader_start, remote) =
-            (self.log.log_end(), leader.log_start, &self.config.remote);
-        let (start, consent) = (self.log.log_start(), self.config.consent);
-        let discards = end <= leader_start
-            && self.replication.shares_log_start()
-            && start < end
-            && (self.replication.high_watermark() < end
-                || consent.is_out_of_sync && consent.unclean_epoch > fetch.last_epoch)
-            && fetch.last_epoch.is_some_and(|it| it < fetch.epoch)
-            && (!remote.is_readable() || remote.is_out_of_sync)
-            && matches!(&leader.found, Found::Records(it) if !self.ends_within(it));
-        if discards {
-            // After a crash, the leader's start offset would make the tail look committed, so the
-            // records go first. A replica that can be elected must not lower its end offset.
-            self.truncate_fully_and_start_at(
-                if consent.is_out_of_sync {
-                    start
-                } else {
-                    leader_start
-                },
-                out,
-            );
-        }
-        discards
-    }
-
     /// Whether the local log ends inside the first batch of `records`. If so, the logs diverged,
     /// and the leader deleted its records there before the divergence could be detected. The whole
     /// local log is then unusable.
@@ -278,7 +242,7 @@ impl Partition {
         }
     }
 
-    fn on_leader_log_start(&mut self, log_start: i64, out: &mut Vec<Output>) {
+    pub(super) fn on_leader_log_start(&mut self, log_start: i64, out: &mut Vec<Output>) {
         if !self.replication.shares_log_start() {
             return;
         }
@@ -296,6 +260,9 @@ impl Partition {
 
     /// Discards the whole log and restarts it at `log_start`. The first batch may start below that.
     pub(super) fn truncate_fully_and_start_at(&mut self, log_start: i64, out: &mut Vec<Output>) {
+        if log_start == self.log.log_end() && self.on_deleted_prefix(log_start, log_start, out) {
+            return;
+        }
         self.log.force_log_start(log_start);
         self.reopen(0, out);
     }
@@ -305,6 +272,9 @@ impl Partition {
         if offset >= self.log.log_end() {
             // Nothing would be truncated, so an immediate retry would repeat the same fetch.
             self.fetch_loop.back_off(now);
+            return;
+        }
+        if self.on_deleted_prefix(offset, log_start, out) {
             return;
         }
         if offset < self.replication.high_watermark() {
@@ -329,15 +299,7 @@ impl Partition {
         let cleaned = cleaned.max(self.log.cleaning_progress().first_dirty);
         // The leader has earlier records that this log lacks.
         let lacks_records = offset < self.log.log_start().max(cleaned);
-        // The leader has deleted all that the logs may share, so they may differ earlier too.
-        let shares_nothing = self.replication.shares_log_start()
-            && offset <= log_start
-            && self.log.log_start() < log_start;
-        // An ISR member has those committed records. It can be elected at any time, so it must keep
-        // their producers instead of waiting for them from the store.
-        let remote = &self.config.remote;
-        let is_complete = remote.is_readable() && !remote.is_out_of_sync && offset == log_start;
-        if lacks_records || shares_nothing && !is_complete {
+        if lacks_records {
             self.truncate_fully_and_start_at(log_start, out);
             return;
         }

@@ -108,6 +108,8 @@ impl Partition {
     ) {
         let leader_continues = match &leader.found {
             Found::Records(records) => !records.is_empty(),
+            // The leader cannot compare the records before the lost ones (`deleted_prefix.rs`).
+            Found::Parted(_) if leader.log_start == lost.from => leader.high_watermark > lost.from,
             _ => leader.log_start > lost.from,
         };
         if !leader_continues && self.keeps_committed(lost.from, leader.log_start) {

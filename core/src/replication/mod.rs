@@ -396,6 +396,10 @@ impl Replication {
         self.advance()
     }
 
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.frozen
+    }
+
     /// When the next ISR follower will exceed `replica.lag.time.max.ms` unless it catches up.
     #[must_use]
     pub fn next_lag_deadline(&self) -> Option<Instant> {

@@ -77,8 +77,9 @@ fn isr_member_keeps_its_log_when_it_diverges_at_the_leaders_local_start() {
         (0..4).for_each(|_| world.append(Acks::None));
         world.run_until_idle();
         world.config.remote.mode = RemoteMode::Copying;
-        world.config.remote.is_out_of_sync = is_out_of_sync;
+        world.config.consent.is_out_of_sync = is_out_of_sync;
         // This test world has committed the tail.
+        world.config.consent.unclean_epoch = Some(world.partition.replication().epoch() + 1);
         world.config.consent.allows_unclean_elections = true;
         world.step(Input::Configure(Box::new(world.config.clone())));
         let leader_epoch = world.partition.replication().epoch();

@@ -20,6 +20,7 @@ use crate::{
 };
 
 mod compacted;
+mod deleted_prefix;
 mod in_sync;
 mod losses;
 mod responses;
@@ -149,6 +150,8 @@ impl Replicas {
             }
             self.last_led_epoch = epoch;
             node.role = AssignedRole::Lead;
+            node.config.eligible_leader_replicas = self.image.eligible_leader_replicas.to_vec();
+            node.step(Input::Configure(Box::new(node.config.clone())));
             node.step(Input::Lead {
                 epoch,
                 version: self.image.partition_epoch,
@@ -224,7 +227,11 @@ impl Replicas {
             last_fetched_epoch: fetch.last_epoch,
             anywhere: false,
         };
-        let found = match leader.partition.fetch(&query) {
+        let replica = FetchingReplica {
+            id: from as i32,
+            log_start: fetch.log_start,
+        };
+        let found = match leader.partition.fetch_for_replica(&query, replica) {
             Ok(Fetched {
                 diverging: Some(end),
                 ..

@@ -464,6 +464,12 @@ impl World {
                 Step::Done(recovered) => break recovered.log,
             }
         };
+        if cut_to.is_some_and(|it| it < log_start) && log.size() > 0 {
+            log.restart_at(log_start, Now::default().wall, &mut effects);
+            effects
+                .drain(..)
+                .for_each(|effect| self.disk.perform(effect));
+        }
         let cut_to = cut_to.map(|offset| offset.max(log_start));
         let cut = cut_to.and_then(|offset| log.truncate_to(offset, Now::default().wall));
         if let Some(mut cut) = cut {

@@ -191,6 +191,15 @@ impl<I: Io> PartitionHandle<I> {
 
     /// Plans a read without I/O. [`PartitionHandle::read`] executes the plan.
     pub fn plan_fetch(&self, query: FetchQuery) -> Result<ReadPlan, QueryError> {
+        self.plan_fetch_for(query, None)
+    }
+
+    /// Plans a read for a follower, or else for a consumer.
+    pub(crate) fn plan_fetch_for(
+        &self,
+        query: FetchQuery,
+        replica: Option<ottla_core::partition::FetchingReplica>,
+    ) -> Result<ReadPlan, QueryError> {
         let (reopen_count, generation) = self.file_versions();
         let mut remote_read = None;
         let plan = self.query(|machine| {
@@ -202,7 +211,10 @@ impl<I: Io> PartitionHandle<I> {
                 end,
                 by_leader,
                 remote,
-            } = machine.fetch(&query)?;
+            } = match replica {
+                Some(replica) => machine.fetch_for_replica(&query, replica)?,
+                None => machine.fetch(&query)?,
+            };
             remote_read = remote;
             let index_interval_bytes = machine.config().log.index_interval_bytes;
             Ok(ReadPlan {

@@ -63,6 +63,7 @@ pub(super) fn visibility<I: Io>(fetch: &Fetch<'_, I>) -> Visibility {
             _ => Isolation::ReadUncommitted,
         },
         anywhere: fetch.context.api_version >= ANY_REPLICA,
+        replica: None,
     }
 }
 

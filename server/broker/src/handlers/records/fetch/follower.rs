@@ -19,14 +19,17 @@ use super::{
 };
 use crate::{broker::Broker, handlers::records::leader_hints, storage::Isolation};
 
-pub(super) const VISIBILITY: Visibility = Visibility {
-    isolation: Isolation::LogEnd,
-    anywhere: false,
-};
+pub(super) fn visibility(id: i32) -> Visibility {
+    Visibility {
+        isolation: Isolation::LogEnd,
+        anywhere: false,
+        replica: Some(id),
+    }
+}
 
 pub(super) async fn handle<I: Io>(fetch: &Fetch<'_, I>, replica: Replica) -> FetchResponse {
     let (broker, limits) = (fetch.broker, fetch.limits());
-    let mut fetches = fetch.topic_partitions(VISIBILITY);
+    let mut fetches = fetch.topic_partitions(visibility(replica.id));
     replica.check(broker, &mut fetches);
     replica.record_progress(fetch, &fetches, |_| Some(replica.broker_epoch));
     throttle(broker, &replica, &mut fetches);

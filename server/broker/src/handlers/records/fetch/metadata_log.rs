@@ -41,7 +41,7 @@ pub(super) async fn handle<I: Io>(fetch: &Fetch<'_, I>, replica: Option<Replica>
         ..limits
     };
     let (visibility, memory) = match replica {
-        Some(_) => (follower::VISIBILITY, &broker.replica_memory),
+        Some(it) => (follower::visibility(it.id), &broker.replica_memory),
         None => (consumer::visibility(fetch), &broker.response_memory),
     };
     let fetches = partitions(fetch, visibility);

@@ -21,6 +21,7 @@ use ottla_core::{
         Wakeup,
     },
     log::{index::txn::AbortedTxn, read::empty_batches},
+    partition::FetchingReplica,
     partition::{EpochEnd, Offsets},
 };
 use ottla_io::Io;
@@ -58,6 +59,8 @@ pub(crate) struct Visibility {
     pub(crate) isolation: Isolation,
     /// Whether a follower may serve the fetch.
     pub(crate) anywhere: bool,
+    /// The node id of a follower.
+    pub(crate) replica: Option<i32>,
 }
 
 /// Whether a partition's fetch returns its records.
@@ -273,7 +276,7 @@ impl<I: Io> PartitionFetch<I> {
 
     fn plan(&self, max_bytes: usize, at_least_one: bool) -> Result<ReadPlan, ErrorCode> {
         let partition = self.partition.as_ref().map_err(|code| *code)?;
-        let plan = partition.plan_fetch(FetchQuery {
+        let query = FetchQuery {
             offset: self.requested.fetch_offset,
             max_bytes,
             at_least_one,
@@ -281,7 +284,13 @@ impl<I: Io> PartitionFetch<I> {
             current_leader_epoch: known_epoch(self.requested.current_leader_epoch),
             last_fetched_epoch: self.last_epoch,
             anywhere: self.visibility.anywhere,
-        });
+        };
+        let log_start = self.requested.log_start_offset;
+        let replica = self
+            .visibility
+            .replica
+            .map(|id| FetchingReplica { id, log_start });
+        let plan = partition.plan_fetch_for(query, replica);
         plan.map_err(|error| errors::of_query(&error))
     }
 
