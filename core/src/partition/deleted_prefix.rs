@@ -20,7 +20,9 @@
 
 use alloc::vec::Vec;
 
-use super::{EpochEnd, FetchQuery, Fetched, Output, Partition, QueryError};
+use super::{
+    EpochEnd, FetchQuery, Fetched, LeaderLog, Output, Partition, QueryError, ReplicaFetch,
+};
 
 /// The sender of a replica fetch.
 #[doc(hidden)]
@@ -58,6 +60,8 @@ impl Partition {
                 end_offset: start - 1,
             };
             (fetched.diverging, fetched.plan) = (fetched.diverging.or(Some(end)), None);
+            // A follower that lost the records from here on needs to know that this log has them.
+            fetched.offsets.high_watermark = self.replication.reported_high_watermark();
         }
         Ok(fetched)
     }
@@ -68,6 +72,19 @@ impl Partition {
         let mut replicas = self.replication.replicas().iter();
         replicas.any(|it| it.id == id && it.counts)
             || self.replication.is_frozen() && self.config.eligible_leader_replicas.contains(&id)
+    }
+
+    /// Kafka's leaders report no divergence below their start, so their followers rely on metadata.
+    pub(super) fn doubts_kafka_leader(
+        &mut self,
+        fetch: &ReplicaFetch,
+        leader: &LeaderLog,
+        out: &mut Vec<Output>,
+    ) -> bool {
+        self.config.consent.has_kafka_leader
+            && self.log.log_end() == leader.log_start
+            && fetch.last_epoch < Some(fetch.epoch)
+            && self.on_deleted_prefix(leader.log_start, leader.log_start, out)
     }
 
     /// Handles a follower's divergence at or below `offset`, if the leader has deleted all that
@@ -86,7 +103,7 @@ impl Partition {
             .epoch_for_offset(leader_start.saturating_sub(1));
         let is_committed = high_watermark >= leader_start
             && consent.unclean_epoch.max(consent.unseen_epoch) <= last_epoch;
-        // Kafka's leaders report no divergence below their start.
+
         let is_doubted = offset < leader_start
             || offset == leader_start && consent.is_out_of_sync && !is_committed;
         if !is_doubted || start >= leader_start || !self.replication.shares_log_start() {

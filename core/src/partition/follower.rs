@@ -135,6 +135,7 @@ impl Partition {
         if self.on_comparison(now, &leader, out)
             || !self.check_rejoin(now, to, &leader, out)
             || self.discards_slow_copy(now, to, &leader, out)
+            || self.doubts_kafka_leader(to, &leader, out)
         {
             return self.maybe_fetch(out);
         }
@@ -260,8 +261,13 @@ impl Partition {
 
     /// Discards the whole log and restarts it at `log_start`. The first batch may start below that.
     pub(super) fn truncate_fully_and_start_at(&mut self, log_start: i64, out: &mut Vec<Output>) {
-        if log_start == self.log.log_end() && self.on_deleted_prefix(log_start, log_start, out) {
-            return;
+        let start = self.log.log_start();
+        if self.config.consent.is_out_of_sync
+            && start < log_start
+            && log_start <= self.log.log_end()
+        {
+            // The records go first (`deleted_prefix.rs`). The next fetch is out of range.
+            return self.reopen(start, out);
         }
         self.log.force_log_start(log_start);
         self.reopen(0, out);

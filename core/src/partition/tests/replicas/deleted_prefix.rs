@@ -83,3 +83,32 @@ fn committed_log_stays_unless_an_unclean_election_followed() {
         );
     }
 }
+
+#[test]
+fn follower_of_kafka_decides_by_its_metadata() {
+    for (is_out_of_sync, knows, expected) in [
+        (true, false, (0, 0)),
+        (true, true, (2, 2)),
+        (false, false, (2, 2)),
+    ] {
+        // This leader reports no divergence.
+        let mut replicas = after_deletion(&[0, 1], &[], knows);
+        let node = &mut replicas.nodes[0];
+        node.config.consent.has_kafka_leader = true;
+        node.config.consent.is_out_of_sync = is_out_of_sync;
+        node.step(Input::Configure(Box::new(node.config.clone())));
+        assert_eq!(fetch(&mut replicas), expected);
+    }
+}
+
+#[test]
+fn restart_within_the_log_keeps_the_start_until_the_records_are_gone() {
+    for (leader_start, expected) in [(1, 0), (2, 0), (3, 3)] {
+        let mut replicas = after_deletion(&[1, 2], &[], false);
+        let (partition, mut out) = (&mut replicas.nodes[0].partition, Vec::new());
+        partition.config.consent.is_out_of_sync = true;
+        partition.truncate_fully_and_start_at(leader_start, &mut out);
+        assert!(matches!(out[..], [Output::Reopen { cut_to: 0 }]));
+        assert_eq!(partition.log().log_start(), expected);
+    }
+}
