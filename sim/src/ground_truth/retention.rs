@@ -58,7 +58,8 @@ pub(super) fn check_deletion(
     deleted: &[BatchHeader],
 ) -> Option<()> {
     let (ms, bytes) = cluster.scenario.fixed_retention(&handle.name().topic)?;
-    if cluster.scenario.workload.deletes_records || cluster.server(id)?.was_mishandled {
+    let workload = &cluster.scenario.workload;
+    if workload.deletes_records && workload.admins > 0 || cluster.server(id)?.was_mishandled {
         return None;
     }
     // With both limits, the size may account for all segments but the last.

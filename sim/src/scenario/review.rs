@@ -214,6 +214,12 @@ impl Review {
                 "transactional_sharers has no effect without sharers",
             );
         }
+        if workload.deletes_records && workload.admins == 0 {
+            self.warn(
+                &["workload", "deletes_records"],
+                "deletes_records has no effect without admins",
+            );
+        }
         if workload.operators > 0
             && scenario.cluster.brokers < 2
             && scenario.cluster.release.is_none()
