@@ -63,7 +63,8 @@ impl Log {
     #[must_use]
     pub fn stable_ranges(&self) -> Vec<StableRange> {
         let active = self.active();
-        let (mut base, mut size, mut unwritten_from) = (active.base, active.size, i64::MAX);
+        // A roll replaces the snapshot at the log end offset.
+        let (mut base, mut size, mut unwritten_from) = (active.base, active.size, self.log_end);
         if let Some(undo) = self.undo.front() {
             (base, size) = (undo.active.base, undo.active.size);
             unwritten_from = undo.first.min(undo.before);

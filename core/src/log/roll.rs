@@ -107,10 +107,17 @@ impl Log {
             out.extend(sync_segment(self.active()));
             self.sync_txn_index_entry(out);
             self.push_summary(out);
+            if self.snapshots.contains(&base) {
+                // This snapshot will outlive the segment. If its sync failed during a shutdown, it
+                // is readable only until the next power loss.
+                out.push(Effect::Replace {
+                    file: FileName::ProducerSnapshot(base),
+                    contents: snapshot::format(self.producers.iter()),
+                });
+            }
         }
         let segment = Segment::new(base, now);
         out.extend(create_files(&segment));
-        // An existing snapshot, from a clean shutdown at this offset, has the same contents.
         let needs_snapshot = old_base != base && !self.snapshots.contains(&base);
         if needs_snapshot {
             self.push_snapshot(base, out);

@@ -227,6 +227,8 @@ pub struct Recovery {
     /// Without them, no snapshot causes a scan.
     fingerprints: Option<Fingerprints>,
     scanned_snapshot: Option<Fingerprint>,
+    /// The contents of the snapshot from which the main pass replays.
+    snapshot_file: Bytes,
     restored_producers: usize,
     pending_read: Option<Request>,
     phase: Phase,
@@ -325,6 +327,7 @@ impl Recovery {
             has_transactions: false,
             fingerprints: None,
             scanned_snapshot: None,
+            snapshot_file: Bytes::new(),
             restored_producers: 0,
             pending_read: None,
             phase: Phase::Swaps(swaps),
@@ -599,6 +602,7 @@ impl Recovery {
         if last_batches.any(|it| self.disproves_snapshot(it, from, &entries)) {
             return Ok(self.discard_snapshot(from, out));
         }
+        self.snapshot_file = contents.clone();
         self.phase = self.after_snapshot(from, contents, entries);
         Ok(PhaseOutcome::Again)
     }

@@ -470,6 +470,29 @@ impl Recovery {
         Ok(())
     }
 
+    /// A roll at the recovery point may have failed to sync its snapshot, which then exists only in
+    /// the page cache. Writing the same bytes again needs no space, and cannot tear the file.
+    fn resync_snapshot(&mut self, offset: i64, out: &mut Vec<Effect>) {
+        let is_roll = self
+            .segments
+            .iter()
+            .skip(1)
+            .any(|it| it.segment.base == offset);
+        if !self.clean && is_roll && offset >= self.recovery_point && !self.snapshot_file.is_empty()
+        {
+            let file = FileName::ProducerSnapshot(offset);
+            let pieces = alloc::vec![core::mem::take(&mut self.snapshot_file)];
+            out.extend([
+                Effect::Write {
+                    file,
+                    at: 0,
+                    pieces,
+                },
+                Effect::Sync(file),
+            ]);
+        }
+    }
+
     /// Removes the producer snapshots that the log does not need, and returns the others.
     fn prune_snapshots(
         &self,
@@ -522,6 +545,7 @@ impl Recovery {
             .log_start
             .max(self.segments.first().map_or(0, |it| it.segment.base));
         let gaps = self.find_gaps((log_start, log_end), out)?;
+        self.resync_snapshot(pass.from, out);
         let mut segments: VecDeque<Segment> =
             self.segments.drain(..).map(|found| found.segment).collect();
         let mut producers = producers;

@@ -317,3 +317,16 @@ fn emptied_log_keeps_the_epoch_of_its_last_record_through_its_own_leaderships() 
         }
     }
 }
+
+#[test]
+fn roll_rewrites_the_snapshot_of_a_shutdown() {
+    let mut fixture = topic(0, 31);
+    let (mut log, mut out) = (fixture.recover(31, 0, true).unwrap().log, Vec::new());
+    let snapshot = FileName::ProducerSnapshot(31);
+    assert!(log.snapshots.contains(&31));
+    log.roll(Default::default(), 31, &mut out);
+    assert!(
+        out.iter()
+            .any(|it| matches!(it, Effect::Replace { file, .. } if *file == snapshot))
+    );
+}
