@@ -192,18 +192,10 @@ impl Elector<'_> {
         mut target: Target<'_>,
         may_lead: impl Fn(i32) -> bool,
     ) -> Option<MetadataRecord> {
-        let configs = self.cluster.image.topic_configs(&topic.name);
-        let min_isr = self
-            .cluster
-            .with_layers(|layers| layers.topic_value("min.insync.replicas", configs));
         if target.election == Election::Online && self.cluster.is_unclean_allowed(topic) {
             target.election = Election::Unclean;
         }
-        let min_isr = match min_isr {
-            Some(Value::Integer(min)) => usize::try_from(min).unwrap_or(1),
-            _ => 1,
-        };
-        let min_isr = min_isr.clamp(1, target.replicas.len().max(1));
+        let min_isr = self.min_isr(topic).clamp(1, target.replicas.len().max(1));
         let compare =
             |target: &Target<'_>| self.compare_logs((topic.id, index), target, min_isr, &may_lead);
         let min_isr = self.cluster.image.elr_enabled().then_some(min_isr);
@@ -218,5 +210,16 @@ impl Elector<'_> {
             topic_id: topic.id,
             ..change
         }))
+    }
+
+    pub(super) fn min_isr(&self, topic: &TopicImage) -> usize {
+        let configs = self.cluster.image.topic_configs(&topic.name);
+        let min_isr = self
+            .cluster
+            .with_layers(|layers| layers.topic_value("min.insync.replicas", configs));
+        match min_isr {
+            Some(Value::Integer(min)) => usize::try_from(min).unwrap_or(1),
+            _ => 1,
+        }
     }
 }

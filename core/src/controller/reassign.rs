@@ -18,7 +18,7 @@ use ottla_wire::{
             OngoingPartitionReassignment, OngoingTopicReassignment,
         },
     },
-    metadata::MetadataRecord,
+    metadata::{MetadataRecord, PartitionChangeRecord},
 };
 
 use super::{
@@ -130,8 +130,33 @@ impl Elector<'_> {
                 "The reassignment cannot be cancelled: none of the original replicas has all committed records.",
             ));
         }
-        Ok(self.change_partition(topic, index, target, |id| self.is_active(id)))
+        let record = self.change_partition(topic, index, target, |id| self.is_active(id));
+        if let Some(MetadataRecord::PartitionChange(change)) = &record
+            && drops_needed_copy(partition, change, self.min_isr(topic))
+            && !self.cluster.is_unclean_allowed(topic)
+        {
+            return Err(ApiError::new(
+                ErrorCode::InvalidReplicaAssignment,
+                "The change would leave committed records on fewer than min.insync.replicas replicas. Retry when more of the remaining replicas are in the ISR.",
+            ));
+        }
+        Ok(record)
     }
+}
+
+/// Whether a change deletes a copy on which acknowledgements relied. A remaining replica may have
+/// lost its disk without the controller knowing yet.
+fn drops_needed_copy(
+    before: &PartitionImage,
+    change: &PartitionChangeRecord,
+    min_isr: usize,
+) -> bool {
+    let Some(replicas) = &change.replicas else {
+        return false;
+    };
+    let copies = before.isr.iter().chain(&before.eligible_leader_replicas);
+    let needed = copies.clone().count().min(min_isr).min(replicas.len());
+    copies.filter(|id| replicas.contains(id)).count() < needed
 }
 
 /// The topic's ongoing reassignments, limited to `indexes` if given.

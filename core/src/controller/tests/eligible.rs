@@ -195,31 +195,55 @@ fn leader_with_a_lost_replica_is_replaced_by_a_later_unclean_election() {
     assert_eq!(elect(&mut cluster), led);
 }
 
+fn move_to(cluster: &mut Cluster, replicas: Option<&[i32]>) -> ErrorCode {
+    let partition = ReassignablePartition {
+        partition_index: 0,
+        replicas: replicas.map(Vec::from),
+        ..Default::default()
+    };
+    let topic = ReassignableTopic {
+        name: "t".into(),
+        partitions: vec![partition],
+        ..Default::default()
+    };
+    let request = AlterPartitionReassignmentsRequest {
+        topics: vec![topic],
+        ..Default::default()
+    };
+    match cluster.fixture.call(Request::AlterReassignments(request)) {
+        Ok(Response::AlterReassignments(response)) => {
+            ErrorCode::from(response.responses[0].partitions[0].error_code)
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn reassignment_keeps_the_copies_that_acknowledged_a_record() {
+    for (min_isr, expected) in [
+        ("2", ErrorCode::InvalidReplicaAssignment),
+        ("1", ErrorCode::None),
+    ] {
+        for target in [None, Some(&[3, 4][..])] {
+            let mut cluster = Cluster::new(min_isr);
+            assert_eq!(move_to(&mut cluster, Some(&[2, 3])), ErrorCode::None);
+            for id in [2, 3] {
+                if !partitions_on(&cluster, 2)[0].1.is_in_sync(id) {
+                    cluster.alter(0, id);
+                }
+            }
+            assert_eq!(move_to(&mut cluster, Some(&[4, 5])), ErrorCode::None);
+            cluster.alter(0, 4);
+            cluster.stop(3);
+            assert_eq!(*partitions_on(&cluster, 2)[0].1.isr, [2, 4]);
+            assert_eq!(move_to(&mut cluster, target), expected, "{target:?}");
+        }
+    }
+}
+
 #[test]
 fn reassignment_is_not_cancelled_if_only_adding_replicas_have_all_records() {
     let mut cluster = Cluster::new("1");
-    let move_to = |cluster: &mut Cluster, replicas: Option<&[i32]>| {
-        let partition = ReassignablePartition {
-            partition_index: 0,
-            replicas: replicas.map(Vec::from),
-            ..Default::default()
-        };
-        let topic = ReassignableTopic {
-            name: "t".into(),
-            partitions: vec![partition],
-            ..Default::default()
-        };
-        let request = AlterPartitionReassignmentsRequest {
-            topics: vec![topic],
-            ..Default::default()
-        };
-        match cluster.fixture.call(Request::AlterReassignments(request)) {
-            Ok(Response::AlterReassignments(response)) => {
-                ErrorCode::from(response.responses[0].partitions[0].error_code)
-            }
-            other => panic!("{other:?}"),
-        }
-    };
     assert_eq!(move_to(&mut cluster, Some(&[2])), ErrorCode::None);
     cluster.alter(0, 2);
     assert_eq!(move_to(&mut cluster, Some(&[3, 4])), ErrorCode::None);
