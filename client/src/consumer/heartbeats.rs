@@ -13,8 +13,9 @@ use ottla_wire::{
         consumer_group_heartbeat_response::Assignment,
     },
 };
+use tokio::sync::oneshot;
 
-use super::{Inner, fetcher::refresh};
+use super::Inner;
 use crate::{
     client::{Client, ConnectionKind},
     coordinator::GroupError,
@@ -39,6 +40,8 @@ pub(super) struct Heartbeats {
     assignor: Option<Str>,
     /// The id under which each topic was last assigned.
     topic_ids: BTreeMap<Str, Uuid>,
+    /// Closes when the metadata refresh in flight ends.
+    refreshed: Option<oneshot::Receiver<()>>,
 }
 
 impl Heartbeats {
@@ -48,6 +51,7 @@ impl Heartbeats {
             member_id: new_member_id(io),
             assignor,
             topic_ids: BTreeMap::new(),
+            refreshed: None,
         }
     }
 
@@ -159,10 +163,12 @@ impl Heartbeats {
             .iter()
             .all(|it| is_known(it.topic_id))
         {
-            let _ = client
-                .io
-                .timeout(timeout, refresh(client, inner, client.metadata().version))
-                .await;
+            let refreshed = self
+                .refreshed
+                .get_or_insert_with(|| start_refresh(client, inner));
+            if client.io.timeout(timeout, refreshed).await.is_some() {
+                self.refreshed = None;
+            }
         }
         let (metadata, mut target) = (client.metadata(), BTreeSet::new());
         for topic in &assignment.topic_partitions {
@@ -193,4 +199,23 @@ impl Heartbeats {
             },
         )
     }
+}
+
+/// A refresh has its own task, because it or its back-off can outlast every heartbeat interval.
+fn start_refresh<I: Io>(client: &Client<I>, inner: &Inner) -> oneshot::Receiver<()> {
+    let topics = lock(&inner.state).topics();
+    topics.iter().for_each(|topic| client.watch_topic(topic));
+    let (own, seen) = (client.clone(), client.metadata().version);
+    let (mut done, refreshed) = oneshot::channel();
+    let refresh = async move {
+        tokio::select! {
+            biased;
+            _ = own.refresh_metadata(seen) => {}
+            () = done.closed() => {}
+        }
+    };
+    client
+        .io
+        .spawn_detached("consumer-metadata", Box::pin(refresh));
+    refreshed
 }
