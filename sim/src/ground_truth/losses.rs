@@ -80,6 +80,17 @@ fn may_be_unclean(before: &PartitionImage, now: &PartitionImage) -> bool {
             .is_some_and(|id| has_skipped_changes || !was_eligible(id))
 }
 
+/// The state between an unclean election and the fencing of its winner, if one image has both.
+fn fenced_winner(before: &PartitionImage, now: &PartitionImage) -> Option<PartitionImage> {
+    let epoch = now
+        .unclean_epoch
+        .filter(|it| *it > before.leader_epoch && now.leader().is_none())?;
+    let mut elected = now.clone();
+    elected.leader = *now.last_known_elr.first().or(now.isr.first())?;
+    elected.leader_epoch = epoch;
+    Some(elected)
+}
+
 fn allows_unclean(image: &MetadataImage, scenario: &Scenario, topic: &str) -> bool {
     let is_true = |value: &str| value.trim().eq_ignore_ascii_case("true");
     let resources = [
@@ -132,6 +143,11 @@ impl GroundTruth {
         key: (Uuid, i32),
         now: &PartitionImage,
     ) {
+        let fenced = self
+            .partitions
+            .get(&key)
+            .and_then(|it| fenced_winner(&it.1, now));
+        let now = fenced.as_ref().unwrap_or(now);
         let Some((dir, _)) = self
             .partitions
             .get(&key)
