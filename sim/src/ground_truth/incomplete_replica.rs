@@ -98,7 +98,14 @@ impl Commits {
         cluster: &Cluster,
         id: i32,
         holders: MetadataHolders,
+        voted_in: Option<i32>,
     ) -> bool {
+        let has_decided = |it: &&i32| {
+            cluster
+                .server(**it)
+                .zip(voted_in)
+                .is_none_or(|(voter, epoch)| super::minority_leader::is_durable(voter, epoch))
+        };
         let (committed, voters) = (
             self.metadata,
             self.voter_sets.last().cloned().unwrap_or_default(),
@@ -107,6 +114,9 @@ impl Commits {
             |it: &&i32| **it != id && self.holds(cluster, **it, METADATA_PARTITION_DIR, committed);
         match holders {
             MetadataHolders::None => true,
+            MetadataHolders::MajorityAfterVote => {
+                voters.iter().filter(holds).filter(has_decided).count() * 2 > voters.len()
+            }
             MetadataHolders::One => voters.iter().filter(holds).count() > 0,
             MetadataHolders::Majority => voters.iter().filter(holds).count() * 2 > voters.len(),
         }

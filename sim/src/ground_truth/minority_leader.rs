@@ -25,6 +25,10 @@ pub(super) struct Votes {
 }
 
 impl Votes {
+    pub(super) fn last_epoch_of(&self, voter: i32) -> Option<i32> {
+        self.cast.iter().rfind(|it| it.2 == voter).map(|it| it.0)
+    }
+
     /// A node persists its leadership before it acts on it, so that write triggers the check.
     pub(super) fn on_written(&mut self, cluster: &mut Cluster, node: NodeId, state: ElectionState) {
         let (Some(id), epoch) = (cluster.id_of(node), state.epoch) else {
@@ -58,7 +62,7 @@ impl Votes {
 }
 
 /// Whether the voter cannot vote again in `epoch` after a power loss.
-fn is_durable(voter: &Server, epoch: i32) -> bool {
+pub(super) fn is_durable(voter: &Server, epoch: i32) -> bool {
     let file = voter
         .node
         .disk()

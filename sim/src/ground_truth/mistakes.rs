@@ -19,6 +19,8 @@ pub(crate) enum MetadataHolders {
     None,
     One,
     Majority,
+    /// They must also be past the node's last vote, which it forgets without noticing.
+    MajorityAfterVote,
 }
 
 impl GroundTruth {
@@ -32,9 +34,12 @@ impl GroundTruth {
             .is_some_and(|id| {
                 self.commits
                     .survive_without(&self.cluster, &self.partitions, id)
-                    && self
-                        .commits
-                        .metadata_survives_without(&self.cluster, id, holders)
+                    && self.commits.metadata_survives_without(
+                        &self.cluster,
+                        id,
+                        holders,
+                        self.votes.last_epoch_of(id),
+                    )
             })
     }
 

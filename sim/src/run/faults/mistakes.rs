@@ -77,7 +77,7 @@ impl Harness {
         // A voter recognises copied files, but not a snapshot of the device.
         let holders = match is_backup && volume.has("ottla-committed") {
             true => MetadataHolders::One,
-            false => MetadataHolders::Majority,
+            false => MetadataHolders::MajorityAfterVote,
         };
         self.world().clock().sleep(fault.lasts.0).await;
         let restore = |_: &mut SimRandom| {
