@@ -330,9 +330,9 @@ fn disk_holds(
         segment.base_offset >= committed.end || {
             let scan = scans.entry((id, segment.inode)).or_default();
             scan.update(segment.bytes);
-            let scan = scan.with_journal(&segment, committed.end);
-            let epoch = scan.epoch_of(committed.end - 1);
-            scan.end >= committed.end && epoch.zip(committed.epoch).is_none_or(|(a, b)| a == b)
+            let journal = |position| segment.journaled_at(position);
+            scan.with_journal(&segment, committed.end).holds(committed)
+                || Scan::after_replay(segment.bytes, journal).holds(committed)
         }
     };
     // Recovery restarts a log that ends below its checkpointed start offset.
@@ -373,6 +373,25 @@ impl Scan {
             }
         }
         scan
+    }
+
+    /// Scans a whole segment as recovery leaves it. The journal overwrites a torn batch, whose
+    /// header can look valid.
+    fn after_replay<'a>(bytes: &'a [u8], journal: impl Fn(usize) -> Option<&'a [u8]>) -> Self {
+        let mut scan = Self::default();
+        loop {
+            let length = scan.length;
+            let stored = || Some(batches(bytes.get(length..)?).next()?.1);
+            scan.extend(journal(length).or_else(stored).unwrap_or_default());
+            if scan.length == length {
+                return scan;
+            }
+        }
+    }
+
+    fn holds(&self, committed: Committed) -> bool {
+        let epoch = self.epoch_of(committed.end - 1);
+        self.end >= committed.end && epoch.zip(committed.epoch).is_none_or(|(a, b)| a == b)
     }
 
     fn extend(&mut self, bytes: &[u8]) {
@@ -428,6 +447,32 @@ mod tests {
         without_offset[last..last + 8].fill(0);
         assert_eq!(after(&without_offset), (2, Some(1)));
         assert_eq!(after(&[]), (0, None));
+    }
+
+    #[test]
+    fn journal_replaces_a_torn_batch() {
+        let whole = segment(&[1, 2]);
+        let (last, committed) = (
+            whole.len() / 2,
+            Committed {
+                end: 2,
+                epoch: Some(2),
+            },
+        );
+        let journal = |position| (position == last).then(|| &whole[last..]);
+        // The leader epoch ends at byte 16 of a batch.
+        for kept in 0..16 {
+            let mut torn = whole.clone();
+            torn[last + kept..].fill(0);
+            assert!(
+                Scan::after_replay(&torn, journal).holds(committed),
+                "{kept}"
+            );
+            assert!(
+                !Scan::after_replay(&torn, |_| None).holds(committed),
+                "{kept}"
+            );
+        }
     }
 
     #[test]
