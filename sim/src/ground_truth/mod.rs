@@ -420,6 +420,12 @@ impl GroundTruth {
         {
             changes.stepped.dedup();
             self.check_step(id, broker, &changes.stepped);
+        } else if let Some(id) = id {
+            for partition in &changes.stepped {
+                let now = self.cluster.recorder.lock().last_at();
+                self.models
+                    .on_unobserved_step(id, &partition.to_string(), now);
+            }
         }
         if !self.may_miss_metadata {
             self.check_commits(has_new_metadata, &changes);

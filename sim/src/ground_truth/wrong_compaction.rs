@@ -39,6 +39,9 @@ pub(crate) struct Model {
     appending: BTreeSet<i32>,
     /// The end of the log when a replica was last found compacted.
     cleaned_end: i64,
+    /// When each replica first took a step on a broker that was still starting. Such a broker can
+    /// commit records, but cannot be observed.
+    unobserved_since: BTreeMap<i32, u64>,
 }
 
 impl Model {
@@ -238,6 +241,13 @@ impl Models {
         }
     }
 
+    /// A broker that is still starting has changed a partition.
+    pub(super) fn on_unobserved_step(&mut self, id: i32, dir: &str, now: u64) {
+        if let Some(model) = self.by_dir.get_mut(dir) {
+            model.unobserved_since.entry(id).or_insert(now);
+        }
+    }
+
     pub(super) fn on_image(&mut self, image: &MetadataImage) {
         for topic in image.topics() {
             let config = |key: &str| image.topic_configs(&topic.name).get(key);
@@ -285,6 +295,7 @@ impl Models {
             }
             model.clock_spread = cluster.clocks.spread();
             model.start = model.start.max(handle.earliest_offset().unwrap_or(0));
+            let committed_at = model.unobserved_since.remove(&id).unwrap_or(now);
             let state = (offsets.high_watermark, handle.size());
             if std::mem::replace(&mut model.replicas.entry(id).or_default().0, state) == state {
                 continue;
@@ -292,7 +303,7 @@ impl Models {
             let fail = |detail| format!("{dir} on broker {id}: {detail}");
             if offsets.high_watermark > model.end {
                 model
-                    .extend(disk, dir, offsets.high_watermark, now)
+                    .extend(disk, dir, offsets.high_watermark, committed_at)
                     .map_err(fail)?;
             }
             if cluster.losses.rotten.get(dir) == Some(&id) {
