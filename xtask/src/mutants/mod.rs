@@ -55,6 +55,7 @@ build. Invariants in parentheses caught a mutant but are not the ones that its f
   NAME...        run only these mutants (file names without .toml)
   --dir DIR      read the mutants from DIR (mutants/)
   --list         print names and descriptions without running anything
+  --build-only   build the mutants that share a build, and run none
   --seeds N      fuzz each mutant with at most N seeds, overriding its file (200)
   --random-only  ignore the mutants' scenarios, tests and hints; run `cargo sim fuzz` with its
                  defaults, and report the seeds and CPU seconds until it fails
@@ -85,6 +86,7 @@ struct Options {
     mechanical: usize,
     sample_seed: Option<u64>,
     list: bool,
+    build_only: bool,
     write: bool,
     resume: bool,
     fuzz: FuzzOptions,
@@ -159,6 +161,9 @@ fn try_all(all: &[Mutant], mut mutants: Vec<Mutant>, options: &Options) -> Resul
         true => BTreeMap::new(),
         false => combined::build(&tree, all, &mutants)?,
     };
+    if options.build_only {
+        return Ok(());
+    }
     let (mut uncaught, mut done) = (Vec::new(), 0);
     let mut record = |mutant: &Mutant, verdict: Verdict| {
         done += 1;
@@ -258,6 +263,7 @@ fn parse(arguments: &[String]) -> Result<Options, Failure> {
         match argument.as_str() {
             "--dir" => options.dir = Some(PathBuf::from(value()?)),
             "--list" => options.list = true,
+            "--build-only" => options.build_only = true,
             "--write" => options.write = true,
             "--resume" => (options.write, options.resume) = (true, true),
             "--no-shrink" => options.fuzz.no_shrink = true,
