@@ -459,11 +459,12 @@ mod tests {
                 epoch: Some(2),
             },
         );
-        let journal = |position| (position == last).then(|| &whole[last..]);
+
         // The leader epoch ends at byte 16 of a batch.
         for kept in 0..16 {
             let mut torn = whole.clone();
             torn[last + kept..].fill(0);
+            let journal = |position| (position == last).then(|| &whole[last..]);
             assert!(
                 Scan::after_replay(&torn, journal).holds(committed),
                 "{kept}"
