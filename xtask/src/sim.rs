@@ -22,6 +22,10 @@ use crate::process::{self as programs, Failure, root};
 /// The simulator's executable.
 pub(crate) const PROGRAM: &str = "ottla-sim";
 
+/// Names the directory of `cargo xtask mutants --build-only`, to use that build instead of making
+/// another. No mutant is active in it by default. Later edits do not reach it, so it is for CI.
+const SHARED_BUILD: &str = "OTTLA_SIM_SHARED_BUILD";
+
 /// Builds a simulator command whose hints say `cargo sim` instead of the binary's name.
 pub(crate) fn start(simulator: &Path) -> Command {
     let mut command = Command::new(simulator);
@@ -79,7 +83,8 @@ pub(crate) fn example(name: &str) -> Command {
 
 /// Builds the simulator and returns the path of its executable.
 pub(crate) fn build() -> Result<PathBuf, Failure> {
-    let output = build_command(&root(), &root().join("target").join("sim"))
+    let (source, target) = directories();
+    let output = build_command(&source, &target)
         .spawn()
         .and_then(Child::wait_with_output)
         .map_err(|error| Failure::Start("cargo build".into(), error))?;
@@ -117,7 +122,16 @@ pub(crate) fn executable(output: &Output, name: &str) -> Result<PathBuf, Failure
 
 /// A cargo command that builds with madsim's cfg into the simulator's own target directory.
 pub(crate) fn cargo(command: &str) -> Command {
-    cargo_of(command, &root(), &root().join("target").join("sim"))
+    let (source, target) = directories();
+    cargo_of(command, &source, &target)
+}
+
+/// The source tree and the target directory of the simulator.
+fn directories() -> (PathBuf, PathBuf) {
+    match env::var_os(SHARED_BUILD).map(|dir| root().join(dir)) {
+        Some(dir) => (dir.join("tree"), dir.join("target")),
+        None => (root(), root().join("target").join("sim")),
+    }
 }
 
 /// Like [`cargo`], for the tree at `root` and the target directory `target`.
