@@ -16,13 +16,10 @@ mod syntax;
 mod uses;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
     env, fs, io,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
-
-use serde_json::Value;
 
 use crate::{
     process::{self, Failure, root},
@@ -51,7 +48,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
 /// Checks all releases. It reuses what `cargo sim clippy` has built, which is every library.
 pub(crate) fn check() -> Result<(), Failure> {
     let mut clippy = sim::clippy(&["--lib", "--message-format=json-render-diagnostics"]);
-    let libraries = library_flags(&process::output(&mut clippy)?);
+    let libraries = process::library_flags(&process::output(&mut clippy)?, "rmeta");
     let results = RELEASES.map(|release| check_release(release, &libraries));
     results.into_iter().collect()
 }
@@ -103,29 +100,6 @@ fn rustc(file: &Path, libraries: &[String]) -> Command {
         .arg(file)
         .args(libraries);
     rustc
-}
-
-/// The flags that give rustc each library in cargo's JSON `messages`, under its package's name.
-fn library_flags(messages: &str) -> Vec<String> {
-    let messages = messages.lines().flat_map(serde_json::from_str::<Value>);
-    let mut artifacts: Vec<_> = messages.filter(|it| it["filenames"].is_array()).collect();
-    // Of two major versions of a package, the later one wins.
-    artifacts.sort_by_key(|artifact| artifact["package_id"].to_string());
-    let (mut dirs, mut libraries) = (BTreeSet::new(), BTreeMap::new());
-    for artifact in &artifacts {
-        let file = rustdoc::text(&artifact["filenames"][0]);
-        dirs.extend(Path::new(file).parent().filter(|dir| dir.ends_with("deps")));
-        if file.ends_with(".rmeta") {
-            libraries.insert(process::package_of(artifact).replace('-', "_"), file);
-        }
-    }
-    let dirs = dirs
-        .iter()
-        .map(|dir| format!("-Ldependency={}", dir.display()));
-    let libraries = libraries
-        .iter()
-        .map(|(name, file)| format!("--extern={name}={file}"));
-    dirs.chain(libraries).collect()
 }
 
 /// The examples of a release's client and simulator. A clone without that commit gets a notice, or

@@ -1,8 +1,9 @@
 //! Runs external programs, and defines the error type of all commands.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     env, fmt,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, ExitCode, Stdio},
 };
 
@@ -106,6 +107,31 @@ pub(crate) fn package_of(message: &serde_json::Value) -> &str {
     // The id omits a name that equals the directory's.
     let dir = source.rsplit('/').next().unwrap_or_default();
     version.split_once('@').map_or(dir, |(name, _)| name)
+}
+
+/// The flags that give rustc each library in cargo's JSON `messages`, under its package's name.
+pub(crate) fn library_flags(messages: &str, extension: &str) -> Vec<String> {
+    let messages = messages
+        .lines()
+        .flat_map(serde_json::from_str::<serde_json::Value>);
+    let mut artifacts: Vec<_> = messages.filter(|it| it["filenames"].is_array()).collect();
+    // Of two major versions of a package, the later one wins.
+    artifacts.sort_by_key(|artifact| artifact["package_id"].to_string());
+    let (mut dirs, mut libraries) = (BTreeSet::new(), BTreeMap::new());
+    for artifact in &artifacts {
+        let file = artifact["filenames"][0].as_str().unwrap_or_default();
+        dirs.extend(Path::new(file).parent().filter(|dir| dir.ends_with("deps")));
+        if file.ends_with(extension) {
+            libraries.insert(package_of(artifact).replace('-', "_"), file);
+        }
+    }
+    let dirs = dirs
+        .iter()
+        .map(|dir| format!("-Ldependency={}", dir.display()));
+    let libraries = libraries
+        .iter()
+        .map(|(name, file)| format!("--extern={name}={file}"));
+    dirs.chain(libraries).collect()
 }
 
 /// Installs system packages. `args` holds any `apt-get install` options, then the package names.

@@ -58,14 +58,27 @@ const TOOLS: [Tool; 3] = [
     },
 ];
 
-pub(super) fn count() -> Result<Counts, Failure> {
-    install(&[("valgrind", "valgrind")])?;
-    // Include the broker package. Otherwise the shared crates are rebuilt with different features.
-    process::run(
+const PROGRAM: &str = "target/counted";
+
+/// Links the example with the libraries of the broker's release build. Cargo would build core a
+/// second time, with the features that its dev-dependencies add.
+fn build() -> Result<(), Failure> {
+    let messages = process::output(
         cargo()
             .args(["build", "--quiet", "--release", "--package", "ottla"])
-            .args(["--package", "ottla-core", "--example", "counted"]),
+            .arg("--message-format=json-render-diagnostics"),
     )?;
+    process::run(
+        Command::new(std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()))
+            .args(["--edition=2024", "-Copt-level=3", "-Ccodegen-units=1", "-o"])
+            .args([PROGRAM, "core/examples/counted.rs"].map(|it| root().join(it)))
+            .args(process::library_flags(&messages, "rlib")),
+    )
+}
+
+pub(super) fn count() -> Result<Counts, Failure> {
+    install(&[("valgrind", "valgrind")])?;
+    build()?;
     let mut counts = Counts::new();
     for (case, what) in CASES {
         for tool in &TOOLS {
@@ -85,7 +98,7 @@ pub(super) fn count() -> Result<Counts, Failure> {
 fn run(tool: &Tool, case: &str, times: u64) -> Result<String, Failure> {
     let output = Command::new("valgrind")
         .args(tool.arguments)
-        .arg(root().join("target/release/examples/counted"))
+        .arg(root().join(PROGRAM))
         .args([case, &times.to_string()])
         .stdout(Stdio::null())
         .output()
