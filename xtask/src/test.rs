@@ -163,6 +163,8 @@ fn run_scenario(simulator: &Path, file: &Path) -> Result<(), Failure> {
 /// Runs the example applications in the simulator. The one with a deliberate bug must fail, and the
 /// others must pass.
 fn run_applications(divisor: u32) -> Result<(), Failure> {
+    // One build, so that the examples compile beside each other.
+    process::run(sim::cargo("build").args(["--package=ottla-sim", "--examples"]))?;
     let buggy = "commits_before_sending";
     // Hide the expected failure's output, which would look like a test failure.
     let failed = |error| Failure::Start(buggy.into(), error);
