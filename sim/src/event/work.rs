@@ -245,7 +245,8 @@ pub enum WorkloadEvent {
         group: Arc<str>,
         /// The consumer's number.
         consumer: u32,
-        /// The group generation, or -1 while the member is in none.
+        /// The group generation, or -1 while the member is in none. It includes the generations of
+        /// deleted groups with the same ID.
         generation: i32,
         /// All partitions that the member owns from now on.
         partitions: Vec<TopicPartition>,

@@ -6,6 +6,7 @@
 
 mod committed_log;
 mod forgotten_eligible_replica;
+mod generations;
 mod groups;
 mod incomplete_replica;
 mod invalid_metadata;

@@ -14,10 +14,11 @@ use ottla_client::{
     ErrorCode, GroupError, OffsetAndMetadata, TopicPartition as ClientPartition,
     consumer::{
         Assignor, AutoOffsetReset, BatchFault, Consumer, ConsumerConfig, ConsumerError,
-        ConsumerRecord, RebalanceListener,
+        ConsumerRecord, GroupMetadata, RebalanceListener,
     },
 };
 use ottla_io::{Clock, lock};
+use ottla_wire::Str;
 use tokio::sync::watch;
 
 use super::{
@@ -269,7 +270,7 @@ impl Membership {
         let generation = self
             .consumer
             .group_metadata()
-            .map_or(-1, |own| own.generation);
+            .map_or(-1, |own| self.events.unique_generation(own));
         let partitions = self.consumer.assignment();
         let partitions = partitions.iter().map(|one| self.events.partition(one));
         self.events
@@ -361,6 +362,8 @@ struct MemberState {
     positions: BTreeMap<ClientPartition, (i64, i64)>,
     commits: u64,
     assignment: Option<(i32, Vec<TopicPartition>)>,
+    /// The last member id, and the generations that were deleted before it joined.
+    deleted_generations: (Str, i32),
 }
 
 /// The partition, run-wide commit id and offset of one commit.
@@ -453,6 +456,20 @@ impl MemberRecorder {
                 contents: Contents::Changed { digest: 0 },
             });
         }
+    }
+
+    /// The member's generation, counted across deletions of the group.
+    fn unique_generation(&self, own: GroupMetadata) -> i32 {
+        if own.generation < 0 {
+            return own.generation;
+        }
+        let known = &mut lock(&self.state).deleted_generations;
+        if known.0 != own.member_id {
+            let deleted =
+                crate::ground_truth::with(|it| it.deleted_generations(own.group, &own.member_id));
+            *known = (own.member_id, deleted.unwrap_or(0));
+        }
+        known.1 + own.generation
     }
 
     fn record_assignment(&self, generation: i32, partitions: Vec<TopicPartition>) {

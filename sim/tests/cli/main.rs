@@ -244,3 +244,12 @@ fn invalid_argument_or_file_exits_with_2_and_one_line() {
         assert_eq!(text.lines().count(), 1, "{arguments:?}: {text}");
     }
 }
+
+#[test]
+fn generations_continue_after_an_empty_group_is_deleted() {
+    let dir = TestDir::new("deleted-group");
+    let scenario = include_str!("../fixtures/empty-group-deleted.toml");
+    let (status, text) = dir.sim(&["replay", "--strict", &dir.file("group.toml", scenario)]);
+    assert_eq!(status, Some(0), "{text}");
+    assert!(text.contains("owns in generation 3: events-0"), "{text}");
+}
