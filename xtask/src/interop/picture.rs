@@ -55,11 +55,11 @@ impl InteropPaths {
             let _ = fs::remove_file(page);
         }
         let failed = |error| Failure::Start("ottla-sim".into(), error);
-        // The run is expected to fail. Only the page matters.
+        // The run is expected to fail. Only the page matters; the checks need its early records.
         Command::new(sim::build()?)
             .arg("replay")
             .arg(self.sources.join(PICTURE).join("scenario.toml"))
-            .args(["--seed", SEED, "--html"])
+            .args(["--seed", SEED, "--all", "--html"])
             .arg(&pages[0])
             .stdout(Stdio::null())
             .stderr(Stdio::null())
