@@ -84,6 +84,9 @@ pub(super) fn check_keys(entries: &Entries) -> Result<Vec<String>, ConfigError> 
 
 /// Rejects a public value that has swallowed the line of a password, which reports would then show.
 fn check_joined_lines(key: &str, value: &str) -> Result<(), ConfigError> {
+    if !value.contains('=') {
+        return Ok(());
+    }
     let is_public = broker_key(key).is_some_and(|it| !it.is_sensitive())
         || own_keys::KEYS.contains(&key)
         || AUTHORIZER_KEYS.contains(&key);
