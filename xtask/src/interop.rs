@@ -330,7 +330,11 @@ fn build(broker: bool, loader: bool, simulator: bool) -> Result<(), Failure> {
     };
     thread::scope(|scope| {
         let broker = scope.spawn(|| build(broker, &["--release", "--package", "ottla"]));
-        let loader = build(loader, &["--package", "ottla-load"]);
+        // Naming any test selects the features of `cargo xtask test --full`, to reuse its build.
+        let loader = build(
+            loader,
+            &["--workspace", "--bin=ottla-load", "--test=tables"],
+        );
         let examples = ["--package", "ottla-sim", "--examples"];
         let simulator = match simulator {
             true => sim::build().and_then(|_| run(sim::cargo("build").args(examples))),

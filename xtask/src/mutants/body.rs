@@ -7,9 +7,13 @@ use std::ops::Range;
 /// Returns `None` if there is none, or if the function cannot have a second body. A `const fn`
 /// cannot check the mutant switch at run time, and an `impl Trait` result must have a single type.
 pub(super) fn around(source: &str, piece: &Range<usize>) -> Option<Range<usize>> {
+    among(&bodies(source), piece)
+}
+
+/// Like [`around`], for a source that has been scanned.
+pub(super) fn among(bodies: &[Body], piece: &Range<usize>) -> Option<Range<usize>> {
     let contains_piece =
         |body: &&Body| body.range.start <= piece.start && piece.end <= body.range.end;
-    let bodies = bodies(source);
     let innermost = bodies
         .iter()
         .filter(contains_piece)
@@ -24,7 +28,7 @@ pub(super) fn is_in_function(source: &str, piece: &Range<usize>) -> bool {
 }
 
 #[derive(Debug)]
-struct Body {
+pub(super) struct Body {
     range: Range<usize>,
     can_return: bool,
 }
@@ -37,7 +41,7 @@ enum Open {
     Other,
 }
 
-fn bodies(source: &str) -> Vec<Body> {
+pub(super) fn bodies(source: &str) -> Vec<Body> {
     let bytes = source.as_bytes();
     let (mut bodies, mut open) = (Vec::new(), Vec::new());
     // The position and nesting depth of the last `fn` whose body has not started.

@@ -179,7 +179,10 @@ impl MutatedSources {
                 Some(source) => source,
                 None => tree.original(&root)?,
             };
-            mutated.files.insert(root, source + SWITCH);
+            // Mutants leave unused code. The attribute adds no line, so the sites stay valid.
+            mutated
+                .files
+                .insert(root, format!("#![allow(warnings)] {source}{SWITCH}"));
         }
         Ok(mutated)
     }

@@ -89,6 +89,7 @@ fn source_files(root: &Path, dir: &str, files: &mut Vec<String>) -> Result<(), F
 /// Every change of one line in a function of this file.
 fn changes(file: &str, source: &str) -> Vec<Mutant> {
     let production = &source[..source.find("\nmod tests {").unwrap_or(source.len())];
+    let bodies = body::bodies(source);
     let (mut mutants, mut at, mut previous) = (Vec::new(), 0, "");
     for (number, line) in (1..).zip(production.split_inclusive('\n')) {
         let (range, code) = (at..at + line.len(), line.trim());
@@ -98,7 +99,7 @@ fn changes(file: &str, source: &str) -> Vec<Mutant> {
         }
         let starts_statement = std::mem::replace(&mut previous, code).ends_with([';', '{', '}']);
         for (kind, changed) in line_changes(code, starts_statement) {
-            if body::around(source, &range).is_none() {
+            if body::among(&bodies, &range).is_none() {
                 continue;
             }
             // Prepend text until the line is identified.
