@@ -44,7 +44,7 @@ impl Election {
         if before.is_none() && !self.covers_lost_records(log) {
             tracing::warn!(
                 candidate = candidate.id,
-                "this controller started with an empty or restored metadata log; it will not vote until all controllers are reachable or a leader is elected"
+                "this controller started with an empty, restored or untrusted metadata log; it will not vote until all controllers are reachable or a leader is elected"
             );
         }
     }

@@ -6,6 +6,8 @@
 //! | is the only voter of a dynamic quorum, and lists several bootstrap servers | is a copy | `Incomplete` |
 //! | is the only voter of a dynamic quorum, which other machines can reach | is a copy, or new | `AfterListening` |
 //! | otherwise | | `Complete` |
+//!
+//! A log that [may be a snapshot](may_be_snapshot) counts as a copy.
 
 use super::{ReplicaKey, Timing, continuity::has_majority_without};
 use crate::time::Duration;
@@ -119,6 +121,14 @@ impl Start<'_> {
     }
 }
 
+/// Whether a log that does not look like a copy counts as one. Nothing on a volume distinguishes a
+/// restored snapshot of its device from a restart, so `ottla.metadata.log.trusted` decides. A node
+/// in epoch 0 is new, and the operator can mark a log as current for one start.
+#[must_use]
+pub fn may_be_snapshot(is_trusted: bool, epoch: i32, is_marked_current: bool) -> bool {
+    !is_trusted && epoch > 0 && !is_marked_current
+}
+
 /// Whether the controller `id`, on an empty or restored log, can fetch the current one before it
 /// accepts connections. `leaders` are those that the other controllers name.
 ///
@@ -183,6 +193,14 @@ mod tests {
             let broker = Start { is_controller: false, ..start }.trust(timing);
             prop_assert_eq!(broker == Err(Refusal::WithoutRole), count < 3);
         }
+    }
+
+    #[test]
+    fn untrusted_log_may_be_a_snapshot_unless_it_is_new_or_marked_current() {
+        assert!(may_be_snapshot(false, 1, false));
+        assert!(!may_be_snapshot(true, 1, false));
+        assert!(!may_be_snapshot(false, 0, false));
+        assert!(!may_be_snapshot(false, 1, true));
     }
 
     #[test]

@@ -130,6 +130,11 @@ pub(crate) fn trusts_clock(entries: &Entries) -> Result<bool, ConfigError> {
     own_keys::boolean(entries, "ottla.clock.trusted", false)
 }
 
+/// Whether a controller assumes that its volume is no restored snapshot.
+pub(crate) fn trusts_metadata_log(entries: &Entries) -> Result<bool, ConfigError> {
+    own_keys::boolean(entries, "ottla.metadata.log.trusted", true)
+}
+
 impl BrokerConfig {
     /// Validates entries whose placeholders are already resolved, and fills the typed fields.
     pub fn from_entries(entries: Entries) -> Result<Self, ConfigError> {
@@ -173,6 +178,7 @@ impl BrokerConfig {
         let log_dirs = log_dirs(&text)?;
         cordoned::check(&text, &log_dirs)?;
         trusts_clock(&entries)?;
+        trusts_metadata_log(&entries)?;
         rules::check_at_startup(&Layers {
             broker: &Entries::new(),
             cluster: &Entries::new(),

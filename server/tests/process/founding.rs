@@ -436,6 +436,35 @@ fn restored_voter_and_lagging_voter_wait_for_the_complete_one_or_the_operator() 
 }
 
 #[test]
+fn untrusted_voter_on_an_unmarked_snapshot_waits_for_the_complete_one() {
+    let hosts = Hosts::new();
+    let settings = [&hosts.static_voters(3), "ottla.metadata.log.trusted=false"];
+    (1..=3).for_each(|host| hosts.configure(host, BOTH, &settings));
+    let nodes = [1, 2, 3].map(|host| hosts.start(host));
+    (1..=3).for_each(|host| hosts.wait_until_healthy(host));
+    drop(nodes);
+    // Renamed files keep their identity, as those in a snapshot do.
+    fs::rename(hosts.data(1), hosts.path("snapshot")).unwrap();
+    hosts.copy("snapshot", "data1");
+    (1..=2).for_each(|host| hosts.mark(host, "current"));
+    let nodes = [1, 2].map(|host| hosts.start(host));
+    let succeeds = |words: &str| {
+        let words = format!("{words} -b 127.0.0.1:{}", hosts.ports.clients);
+        hosts.command(&words).output().unwrap().status.success()
+    };
+    assert!(wait(
+        || succeeds("topic create later") || succeeds("topic describe later")
+    ));
+    drop(nodes);
+    fs::remove_dir_all(hosts.data(1)).unwrap();
+    fs::rename(hosts.path("snapshot"), hosts.data(1)).unwrap();
+    let [first, _third] = [1, 3].map(|host| hosts.start(host));
+    assert!(wait(|| first.errors().contains("it will not vote")));
+    let _second = hosts.start(2);
+    assert!(wait(|| succeeds("topic describe later")));
+}
+
+#[test]
 fn voter_stays_out_if_its_copy_started_while_it_was_down() {
     let hosts = Hosts::new();
     let [_first, _second, third] = hosts.grown();

@@ -14,13 +14,14 @@ use ottla_core::{
 
 use super::ConfigError;
 
-pub(super) const KEYS: [&str; 12] = [
+pub(super) const KEYS: [&str; 13] = [
     "ottla.clock.trusted",
     "ottla.cluster.id",
     "ottla.console.listeners",
     "ottla.direct.io",
     "ottla.journal.bytes",
     "ottla.log.format",
+    "ottla.metadata.log.trusted",
     "ottla.metrics.listeners",
     "ottla.remote.cache.bytes",
     "ottla.remote.delete.delay.ms",

@@ -13,7 +13,7 @@ use ottla_core::{
     metadata::{ConfigResource, MetadataImage},
     quorum::{
         ElectionState, LogEnd, ReplicaKey, VoterHistory,
-        start::{Refusal, Start, Trust},
+        start::{Refusal, Start, Trust, may_be_snapshot},
     },
 };
 use ottla_io::Io;
@@ -83,7 +83,7 @@ pub(super) async fn join<I: Io>(
     let voters = history.at(i64::MAX);
     let local = local_state(
         &io,
-        cluster,
+        (&settings, cluster),
         &quorum,
         (&storage, &log),
         &dir,
@@ -218,7 +218,7 @@ fn without_voters() -> BootstrapSettings {
 /// Decides how this node starts. Rejects a voter that would harm its cluster, or wait for ever.
 async fn local_state<I: Io>(
     io: &I,
-    cluster: &ClusterSettings,
+    (settings, cluster): (&MetadataSettings, &ClusterSettings),
     quorum: &QuorumSettings,
     (storage, log): (&Storage<I>, &PartitionHandle<I>),
     dir: &Path,
@@ -235,6 +235,8 @@ async fn local_state<I: Io>(
         .filter(|_| voters.record().is_none() && !voters.keys().is_empty());
     let former_voters: Vec<_> = former_voters.flat_map(QuorumState::voters).collect();
     let mut election = ElectionState::recover(stored.map(|it| it.election()), end, is_controller);
+    let is_trusted = matches!(crate::config::trusts_metadata_log(&settings.file), Ok(true));
+    let is_doubted = may_be_snapshot(is_trusted, election.epoch, committed.is_marked_current);
     let start = Start {
         me: voters.canonical_key(quorum.me),
         voters: &voters.keys(),
@@ -243,7 +245,7 @@ async fn local_state<I: Io>(
         is_local: quorum.endpoint.host == "localhost",
         bootstrap_servers: quorum.bootstrap.len(),
         has_partitions: !stored_topics(storage).is_empty(),
-        is_copy: committed.is_copy,
+        is_copy: committed.is_copy || is_doubted,
         epoch: election.epoch,
         log_end: log.log_end(),
         committed: committed.offset,
@@ -266,7 +268,7 @@ async fn local_state<I: Io>(
         let address = format!("{}:{}", voter.endpoint.host, voter.endpoint.port);
         return Err(StartError::DuplicateVoter(address));
     }
-    log_wait(&start, trust);
+    log_wait(&start, trust, is_doubted);
     election.is_newcomer |= trust == Trust::Incomplete;
     Ok(LocalState {
         election,
@@ -280,7 +282,7 @@ async fn local_state<I: Io>(
     })
 }
 
-fn log_wait(start: &Start<'_>, trust: Trust) {
+fn log_wait(start: &Start<'_>, trust: Trust, is_doubted: bool) {
     if start.has_lost_log() {
         tracing::warn!(
             "this node has lost its metadata log; it waits for a leader whose log knows its partitions"
@@ -288,6 +290,10 @@ fn log_wait(start: &Start<'_>, trust: Trust) {
     } else if start.is_controller && start.voters.is_empty() {
         tracing::info!(
             "this controller waits to join a quorum; only `ottla storage format --standalone` founds one"
+        );
+    } else if trust == Trust::Incomplete && is_doubted {
+        tracing::info!(
+            "ottla.metadata.log.trusted is false, so this controller waits for a leader or for all other voters. If a voter will not return and this volume was not restored, stop the controller and run `ottla storage mark current --config FILE`"
         );
     } else if trust == Trust::Incomplete {
         tracing::warn!(

@@ -25,6 +25,8 @@ pub(crate) struct CommitPoint {
     pub(crate) offset: i64,
     /// Whether the log was copied or restored since.
     pub(crate) is_copy: bool,
+    /// Whether the file has offset 0, which only `ottla storage mark` writes, and is no copy.
+    pub(crate) is_marked_current: bool,
 }
 
 fn encode(offset: i64, identity: Option<u128>) -> Vec<u8> {
@@ -50,7 +52,11 @@ impl CommitPoint {
             return Self::default();
         };
         let is_copy = stored.is_some() && stored != disk.identity(&path).await.ok();
-        Self { offset, is_copy }
+        Self {
+            offset,
+            is_copy,
+            is_marked_current: offset == 0 && !is_copy,
+        }
     }
 
     /// Replaces the file atomically and durably.
@@ -86,7 +92,7 @@ pub(super) async fn run<I: Io>(quorum: Quorum<I>) {
             known = committed;
             let point = CommitPoint {
                 offset: committed.max(stored.offset),
-                is_copy: false,
+                ..CommitPoint::default()
             };
             // A sole voter follows no leader, so it needs only the identity.
             if !has_written || !quorum.others().is_empty() {
