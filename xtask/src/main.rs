@@ -36,6 +36,7 @@ usage: cargo xtask COMMAND
             --seeds N     number of simulator seeds (20, or 200 with --full)
             --from SEED   the first seed: a number (1), or `commit`
             --only PART   workspace, simulator, scenarios, applications, seeds or cloud
+            --skip PART   omit this part
             --quick       skip the slow scenarios even with --full
             --no-sim      skip the simulator
             NAME...       only the tests and scenarios whose names contain NAME

@@ -24,7 +24,8 @@ use crate::{
 };
 
 const USAGE: &str = "\
-usage: cargo xtask test [--full] [--seeds N] [--from SEED] [--only PART] [--quick] [--no-sim]
+usage: cargo xtask test [--full] [--seeds N] [--from SEED] [--only PART] [--skip PART]
+                        [--quick] [--no-sim]
        cargo xtask test NAME...";
 
 /// The parts of a run, in order. `cloud` builds `ottla-io` again with that feature, which no binary
@@ -198,7 +199,7 @@ struct Options<'a> {
 }
 
 fn parse(arguments: &[String]) -> Result<Options<'_>, Failure> {
-    let mut options = Options::default();
+    let (mut options, mut skipped) = (Options::default(), Vec::new());
     let mut arguments = arguments.iter().map(String::as_str);
     while let Some(argument) = arguments.next() {
         let mut value = || arguments.next().ok_or(Failure::Usage(USAGE));
@@ -207,6 +208,7 @@ fn parse(arguments: &[String]) -> Result<Options<'_>, Failure> {
             "--quick" => options.is_quick = true,
             "--no-sim" => options.parts.push("workspace"),
             "--only" => options.parts.push(value()?),
+            "--skip" => skipped.push(value()?),
             "--seeds" => options.seeds = Some(value()?.parse().or(Err(Failure::Usage(USAGE)))?),
             "--from" => options.from = Some(rotation::seed(value()?, USAGE)?),
             option if option.starts_with('-') => return Err(Failure::Usage(USAGE)),
@@ -218,6 +220,10 @@ fn parse(arguments: &[String]) -> Result<Options<'_>, Failure> {
             .parts
             .extend(PARTS.into_iter().filter(|part| *part != "cloud"));
     }
+    if !skipped.iter().all(|part| PARTS.contains(part)) {
+        return Err(Failure::Usage(USAGE));
+    }
+    options.parts.retain(|part| !skipped.contains(part));
     Ok(options)
 }
 
@@ -263,6 +269,16 @@ fn run_part(part: &str, options: &Options<'_>) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn skip_removes_a_part_and_rejects_an_unknown_one() {
+        let arguments = ["--skip", "workspace", "--skip", "seeds"].map(str::to_owned);
+        assert_eq!(
+            parse(&arguments).unwrap().parts,
+            ["simulator", "scenarios", "applications"]
+        );
+        assert!(parse(&["--skip", "seed"].map(str::to_owned)).is_err());
+    }
 
     #[test]
     fn every_slow_scenario_exists() {

@@ -105,6 +105,7 @@ def hdfs(file):
 
 def load(file):
     """With a loader that is not optimised, which takes four minutes less to build. One that goes on for ever is stopped."""
+    build("-p", "ottla-load")
     text = file.read_text().replace("build --release", "build").replace("--topic", f"--bootstrap-server {BOOTSTRAP} --topic")
     file.write_text(re.sub(r"ottla-load(?= .* --follow)", "timeout --preserve-status 5 ottla-load", text))
     path = f"{ROOT}/target/debug:{os.environ['PATH']}"
