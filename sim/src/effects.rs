@@ -23,6 +23,7 @@ pub(crate) struct Effect {
 pub(crate) enum Skipped {
     UnfiredTrigger,
     NoTarget,
+    NoRedundantSegment,
 }
 
 impl fmt::Display for Effect {
@@ -35,7 +36,8 @@ impl fmt::Display for Effect {
         match self.skipped {
             Some(Skipped::UnfiredTrigger) => f.write_str("was not triggered"),
             Some(Skipped::NoTarget) => f.write_str("had no target"),
-            None if self.affected.is_empty() => f.write_str("had no effect"),
+            Some(Skipped::NoRedundantSegment) => f.write_str("had no effect: without expect.damaged, it needs a .log file with two other in-sync copies"),
+None if self.affected.is_empty() => f.write_str("had no effect"),
             None => write!(f, "affected {}", Vec::from_iter(counts).join(", ")),
         }
     }

@@ -27,6 +27,10 @@ mod table;
 mod world;
 
 #[cfg(madsim)]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+#[cfg(madsim)]
 fn main() -> std::process::ExitCode {
     ottla_sim::app::main(simulation::simulation)
 }

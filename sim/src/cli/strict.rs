@@ -5,9 +5,9 @@ use ottla_client::text::escape;
 use super::{UsageError, source::RunSpec};
 use crate::{
     check::Violation,
-    effects::{Effect, Skipped},
+    effects::Skipped,
     run::{self, Audit, Outcome},
-    scenario::{Scenario, review::Remark},
+    scenario::{Scenario, Topic, review::Remark},
 };
 
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -40,7 +40,7 @@ impl Strictness {
         let mut warnings = spec.warnings.clone();
         // Nobody has asked for the faults of a generated scenario, and a failed run may end early.
         if let Some(file) = spec.text.as_ref().filter(|_| outcome.violations.is_empty()) {
-            let remarks = untested(&spec.scenario, &outcome, &audit.effects);
+            let remarks = untested(&spec.scenario, &outcome, &audit);
             warnings.extend(remarks.iter().map(|it| it.located(file)));
         }
         if self.strict {
@@ -53,8 +53,8 @@ impl Strictness {
     }
 }
 
-fn untested(scenario: &Scenario, outcome: &Outcome, effects: &[Effect]) -> Vec<Remark> {
-    let of = |index| effects.iter().filter(move |it| it.index == index);
+fn untested(scenario: &Scenario, outcome: &Outcome, audit: &Audit) -> Vec<Remark> {
+    let of = |index| audit.effects.iter().filter(move |it| it.index == index);
     let is_void = |index| of(index).all(|it| it.affected.is_empty());
     let mut remarks = Vec::new();
     for index in (0..scenario.faults.len()).filter(|it| is_void(Some(*it))) {
@@ -72,6 +72,14 @@ fn untested(scenario: &Scenario, outcome: &Outcome, effects: &[Effect]) -> Vec<R
     if scenario.expect.outage_max.is_some() && outcome.outage.is_zero() {
         let text = "outage_max was not measured: no record with acks=all was acknowledged";
         remarks.push(Remark::new(&["expect", "outage_max"], text));
+    }
+    // This invariant counts the objects that a manifest gains.
+    if let Some(index) = scenario.topics.iter().position(Topic::is_tiered)
+        && !audit.comparisons.contains_key("missing_object")
+    {
+        let text =
+            "no segment was uploaded; lower segment.ms and remote.log.manager.task.interval.ms";
+        remarks.push(Remark::new(&["topics", &index.to_string()], text));
     }
     remarks
 }

@@ -21,6 +21,8 @@ pub(super) struct DurableEntries {
     frames: BTreeMap<(u64, u64), (u64, Vec<Key>)>,
     /// The inode and the bytes of each entry.
     entries: BTreeMap<Key, (u64, Bytes)>,
+    /// Counts the changes other than appends to a segment.
+    pub(super) revision: u64,
 }
 
 impl DurableEntries {
@@ -35,6 +37,12 @@ impl DurableEntries {
         let mut keys = Vec::new();
         for entry in scan(bytes).unwrap_or_default() {
             let key = (entry.token, entry.segment, entry.position);
+            let last = self
+                .entries
+                .range((key.0, key.1, 0)..=(key.0, key.1, u64::MAX))
+                .next_back();
+            let end = last.map_or(0, |(key, (_, bytes))| key.2 + bytes.len() as u64);
+            self.revision += u64::from(end > entry.position);
             self.entries.insert(key, (inode, entry.bytes));
             keys.push(key);
         }
@@ -58,6 +66,7 @@ impl DurableEntries {
         {
             for key in self.frames.remove(&(inode, at)).unwrap_or_default().1 {
                 self.entries.remove(&key);
+                self.revision += 1;
             }
         }
     }

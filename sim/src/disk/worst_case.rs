@@ -28,6 +28,12 @@ pub(crate) struct SafeSegment<'a> {
 }
 
 impl SafeSegment<'_> {
+    /// While this stays the same, the journal only gains entries at the end of the segment.
+    pub(crate) fn journal_revision(&self) -> Option<(u64, u64, Token)> {
+        self.journal
+            .map(|(entries, inode, token)| (entries.revision, inode, token))
+    }
+
     /// The bytes that recovery restores from the journal at `position`, up to the end of an entry.
     pub(crate) fn journaled_at(&self, position: usize) -> Option<&[u8]> {
         let (entries, journal, token) = self.journal?;

@@ -5,13 +5,10 @@
 //! A record is committed once any replica's high watermark has passed it. The ISR and the ELR are
 //! those of the newest image on any node. What a replica holds is read from its disk.
 
-use std::{
-    borrow::Cow,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use ottla::{broker::Broker, quorum::METADATA_PARTITION_DIR};
-use ottla_core::metadata::PartitionImage;
+use ottla_core::{journal::Token, metadata::PartitionImage};
 use ottla_wire::{Uuid, records::HEADER_LEN};
 
 use super::{Cluster, Handle, MetadataHolders, Partitions, losses::topic_of, premature_claim};
@@ -349,6 +346,8 @@ struct Scan {
     end: i64,
     /// The first offset of each leader epoch.
     epochs: Vec<(i64, i32)>,
+    /// This scan, continued in that revision of the journal.
+    journaled: Option<((u64, u64, Token), Box<Self>)>,
 }
 
 impl Scan {
@@ -361,13 +360,18 @@ impl Scan {
     }
 
     /// The scan of the segment after a replay of the journal, up to the offset `end`.
-    fn with_journal(&self, segment: &SafeSegment<'_>, end: i64) -> Cow<'_, Self> {
-        let mut scan = Cow::Borrowed(self);
+    fn with_journal(&mut self, segment: &SafeSegment<'_>, end: i64) -> &Self {
+        let Some(revision) = segment.journal_revision().filter(|_| self.end < end) else {
+            return self;
+        };
+        let kept = self.journaled.take().filter(|it| it.0 == revision);
+        let kept = kept.unwrap_or_else(|| (revision, Box::new(self.clone())));
+        let scan = &mut self.journaled.insert(kept).1;
         while scan.end < end
             && let Some(bytes) = segment.journaled_at(scan.length)
         {
             let length = scan.length;
-            scan.to_mut().extend(bytes);
+            scan.extend(bytes);
             if scan.length == length {
                 break;
             }
@@ -404,6 +408,7 @@ impl Scan {
             if self.epochs.last().is_none_or(|(_, last)| *last != epoch) {
                 self.epochs.push((header.base_offset, epoch));
             }
+            self.journaled = None;
             self.last = batch.first_chunk().map(|start| (self.length, *start));
             (self.length, self.end) = (self.length + batch.len(), header.next_offset());
         }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ottla_core::metadata::{ConfigResource, MetadataImage, PartitionImage};
 use ottla_wire::Uuid;
 
-use super::{GroundTruth, Handle};
+use super::{GroundTruth, Handle, Partitions};
 use crate::{
     event::{NodeId, TopicPartition, WorkloadEvent},
     scenario::{Scenario, UNCLEAN_ELECTION},
@@ -106,7 +106,38 @@ fn allows_unclean(image: &MetadataImage, scenario: &Scenario, topic: &str) -> bo
     }
 }
 
+/// The leader epoch of the unclean election whose winner's records a replica has, or 0 if there was
+/// none. After such an election, that is known only of the new ISR.
+pub(super) fn history_of(
+    losses: &Losses,
+    partitions: &Partitions,
+    id: i32,
+    handle: &Handle,
+) -> Option<i32> {
+    let (dir, partition) = partitions.get(&(handle.topic_id(), handle.name().partition))?;
+    losses.intact_since(dir).filter(|history| {
+        *history == 0
+            || partition.is_in_sync(id)
+                && handle.is_online()
+                && handle
+                    .offsets_if_open()
+                    .is_some_and(|it| it.leader_epoch >= *history)
+    })
+}
+
 impl GroundTruth {
+    /// The [history](history_of) of a partition, unless a broker may still serve an earlier one. A
+    /// client reads this before a request, and compares the response with that history's model.
+    pub(crate) fn served_history(&self, dir: &str) -> Option<i32> {
+        let history = self.cluster.losses.intact_since(dir)?;
+        let is_served = |(key, (name, partition)): (&(Uuid, i32), &(String, PartitionImage))| {
+            name == dir
+                && partition.isr.len() == partition.replicas.len()
+                && self.agreed_epoch(topic_of(dir), key.1) >= Some(history)
+        };
+        (history == 0 || self.partitions.iter().any(is_served)).then_some(history)
+    }
+
     /// Gives up what depends on the file at `path`, which is damaged from `offset` on.
     pub(super) fn note_damage(&mut self, path: &str, offset: i64) {
         let (losses, recorder) = (&mut self.cluster.losses, &self.cluster.recorder);

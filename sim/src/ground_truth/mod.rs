@@ -349,12 +349,12 @@ impl GroundTruth {
         })
     }
 
-    /// The committed records of a compacted partition, unless it may have lost some.
-    pub(crate) fn model(&self, dir: &str) -> Option<&Model> {
-        self.models
-            .by_dir
-            .get(dir)
-            .filter(|_| self.cluster.losses.is_intact(dir))
+    /// The committed records of a compacted partition, unless it may have lost some since
+    /// `history`.
+    pub(crate) fn model(&self, dir: &str, history: i32) -> Option<&Model> {
+        self.models.by_dir.get(dir).filter(|it| {
+            it.history == history && self.cluster.losses.intact_since(dir) == Some(history)
+        })
     }
 
     /// An open transaction, or a committed record that the copiers have not copied yet.
@@ -535,10 +535,12 @@ impl GroundTruth {
             self.check_replica(id, handle);
         }
         self.check_local_tier(id, replicas);
-        if let Err(detail) =
-            self.models
-                .on_step(&self.cluster, replicas, (id, node.disk()), was_mishandled)
-        {
+        if let Err(detail) = self.models.on_step(
+            (&self.cluster, &self.partitions),
+            replicas,
+            (id, node.disk()),
+            was_mishandled,
+        ) {
             self.cluster.report(wrong_compaction::NAME, id, detail);
         }
     }

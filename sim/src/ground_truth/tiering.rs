@@ -10,7 +10,10 @@ use ottla_core::{
 use ottla_io::objects::MemoryStore;
 use ottla_wire::Uuid;
 
-use super::{GroundTruth, Handle, losses::Losses};
+use super::{
+    GroundTruth, Handle,
+    losses::{Losses, history_of},
+};
 use crate::{
     comparisons,
     disk::DiskDevice,
@@ -70,6 +73,13 @@ struct TieredLog {
     truncated: BTreeMap<String, u64>,
     /// The segments that an operator has removed: the end offset, by node and base offset.
     removed: BTreeMap<(NodeId, i64), i64>,
+    /// The leader epoch of the unclean election whose winner's batches these are, or 0.
+    history: i32,
+    /// The winner's first local offset. The model lacks the batches below it.
+    known_from: i64,
+    /// The last history that has uploaded a batch of its own. Until then, a leader may truncate or
+    /// restore the remote log.
+    uploaded_history: i32,
 }
 
 impl TieredLog {
@@ -95,6 +105,21 @@ impl TieredLog {
                 }
             }
         });
+    }
+
+    /// Starts again from the local log of an unclean election's winner.
+    fn restart(&mut self, history: i32, log_start: i64) {
+        (self.history, self.known_from, self.end) = (history, log_start, log_start);
+        self.batches.clear();
+        self.open_transactions.clear();
+    }
+
+    /// Whether a segment has a batch of the current history, and none that the model lacks.
+    fn covers(&self, segment: &RemoteSegment, object: &[u8]) -> bool {
+        let mut stored = batches(&object[..object.len().min(segment.size() as usize)]);
+        self.history == 0
+            || segment.offsets().start >= self.known_from
+                && stored.any(|it| it.0.partition_leader_epoch >= self.history)
     }
 
     fn remote_end(&self) -> i64 {
@@ -163,7 +188,7 @@ impl TieredLog {
         }
     }
 
-    /// Checks a manifest that replaces the present one, of a partition that has lost no record.
+    /// Checks a manifest that replaces the present one, within one history.
     fn check_history(&self, next: &Manifest) -> Result<(), String> {
         let (start, end) = (
             self.manifest.as_ref().map_or(0, Manifest::log_start),
@@ -178,7 +203,7 @@ impl TieredLog {
         }
         let mut covered = next.log_start();
         for offsets in next.segments().iter().map(RemoteSegment::offsets) {
-            if offsets.start > covered {
+            if offsets.start > covered.max(self.known_from) {
                 return Err(format!("offset {covered} is in no remote segment"));
             }
             covered = offsets.end;
@@ -188,10 +213,9 @@ impl TieredLog {
             .range(next.log_start()..)
             .map(|it| it.1.size)
             .sum();
-        match self
-            .retained_bytes
-            .filter(|it| size < *it && next.log_start() > start)
-        {
+        match self.retained_bytes.filter(|it| {
+            size < *it && next.log_start() > start && next.log_start() >= self.known_from
+        }) {
             Some(retained) => Err(format!(
                 "retention leaves {size} bytes; retention.bytes is {retained}"
             )),
@@ -284,17 +308,21 @@ impl Tiers {
                 next.leader_epoch()
             )));
         }
+        let is_current = losses.intact_since(&dir) == Some(log.history);
+        let mut uploaded_history = log.uploaded_history;
         for segment in next.segments().iter().filter(|it| !known.contains(it)) {
             let object = objects.get(&format!("{directory}/{}", segment.name()));
             comparisons::count(MISSING_OBJECT.0);
             let object = object.ok_or_else(|| missing(&segment.name()))?;
-            if losses.is_intact(&dir) {
+            if is_current && log.covers(segment, object) {
                 log.check_segment(segment, object).map_err(wrong)?;
+                uploaded_history = log.history;
             }
         }
-        if losses.is_intact(&dir) {
+        if is_current && log.uploaded_history == log.history {
             log.check_history(&next).map_err(wrong)?;
         }
+        log.uploaded_history = uploaded_history;
         log.replace_manifest(next, now);
         Ok(())
     }
@@ -382,6 +410,9 @@ impl GroundTruth {
                         format!("{} of {} has no producer snapshot", segment.name(), log.dir),
                     ));
                 }
+                if !log.covers(segment, object) {
+                    return None;
+                }
                 self.check_snapshot(
                     &log.dir,
                     segment.offsets().end,
@@ -425,14 +456,24 @@ impl GroundTruth {
                 .tiers
                 .logs
                 .get_mut(&(handle.topic_id(), handle.name().partition));
-            let (Some(log), Some(offsets)) = (
-                log.filter(|it| self.cluster.losses.is_intact(&it.dir)),
+            let (Some(log), Some(history), Some(offsets)) = (
+                log,
+                history_of(&self.cluster.losses, &self.partitions, id, handle),
                 handle.offsets_if_open(),
             ) else {
                 continue;
             };
+            // An unclean leader continues after the remote records that it lacks.
+            if log.history < history
+                || log.uploaded_history < history && offsets.log_start > log.end
+            {
+                log.restart(history, offsets.log_start);
+            }
             if offsets.high_watermark > log.end {
                 log.extend(node.disk(), offsets.high_watermark);
+            }
+            if log.uploaded_history < history {
+                continue;
             }
             let (dir, start, end) = (&log.dir, offsets.log_start, log.remote_end());
             comparisons::add(UNTIERED_DELETION.0, (start > 0).into());

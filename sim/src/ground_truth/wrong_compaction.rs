@@ -1,14 +1,15 @@
 //! Invariant: every replica of a compacted log, and every read of it, is a legal compaction of the
 //! records that were ever committed.
 //!
-//! The model of a log gets each record when the first high watermark passes it, and keeps it.
+//! The model of a log gets each record when the first high watermark passes it, and keeps it. After
+//! an unclean election it starts again from the winner's log, which the other replicas must copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ottla_core::metadata::MetadataImage;
 use ottla_wire::Uuid;
 
-use super::{Cluster, Handle};
+use super::{Cluster, Handle, Partitions, losses::history_of};
 use crate::{
     comparisons,
     disk::DiskDevice,
@@ -42,6 +43,10 @@ pub(crate) struct Model {
     /// When each replica first took a step on a broker that was still starting. Such a broker can
     /// commit records, but cannot be observed.
     unobserved_since: BTreeMap<i32, u64>,
+    /// The leader epoch of the unclean election whose winner's log this is, or 0.
+    pub(super) history: i32,
+    /// The end of the winner's log, which was compacted before the model saw it.
+    inherited_end: i64,
 }
 
 impl Model {
@@ -51,9 +56,10 @@ impl Model {
             return true;
         };
         let committed = self.committed_at.range(offset + 1..).next();
-        let is_expired = committed.is_some_and(|(_, at)| {
-            now - at >= self.delete_retention.saturating_sub(self.clock_spread)
-        });
+        let is_expired = offset < self.inherited_end
+            || committed.is_some_and(|(_, at)| {
+                now - at >= self.delete_retention.saturating_sub(self.clock_spread)
+            });
         match logged.visibility {
             Visibility::Pending => false,
             Visibility::Aborted => true,
@@ -151,6 +157,16 @@ impl Model {
         Ok(())
     }
 
+    /// Forgets the records of an earlier history. `log_end` is that of the election's winner.
+    fn restart(&mut self, history: i32, log_end: i64) {
+        *self = Self {
+            history,
+            inherited_end: log_end,
+            delete_retention: self.delete_retention,
+            ..Self::default()
+        };
+    }
+
     /// Adds the records up to a new high watermark.
     fn extend(
         &mut self,
@@ -170,7 +186,7 @@ impl Model {
             }
         });
         self.committed_at.entry(self.end).or_insert(now);
-        match count >= self.end - from {
+        match count >= self.end - from.max(self.inherited_end) {
             true => Ok(()),
             false => Err(format!(
                 "a record from offset {from} on was removed before it was committed"
@@ -206,7 +222,7 @@ impl Model {
             return Ok(());
         }
         let files = disk.dir_contents(dir);
-        if files.is_empty() || files.iter().any(|(name, _)| name.ends_with(".swap")) {
+        if files.is_empty() || is_swapping(&files) {
             return Ok(());
         }
         *checked = absent;
@@ -221,6 +237,10 @@ impl Model {
         comparisons::count(NAME);
         self.check_replica(&replica, (start, end), now)
     }
+}
+
+fn is_swapping(files: &BTreeMap<String, Vec<u8>>) -> bool {
+    files.keys().any(|name| name.ends_with(".swap"))
 }
 
 /// The models of the partitions that are compacted or have transactions.
@@ -273,7 +293,7 @@ impl Models {
     /// Updates the models from the replicas of a broker, and checks those.
     pub(super) fn on_step(
         &mut self,
-        cluster: &Cluster,
+        (cluster, partitions): (&Cluster, &Partitions),
         replicas: &[Handle],
         (id, disk): (i32, &DiskDevice),
         was_mishandled: bool,
@@ -281,9 +301,7 @@ impl Models {
         let now = cluster.recorder.lock().last_at();
         for handle in replicas {
             let dir = self.dirs.get(&(handle.topic_id(), handle.name().partition));
-            let model = dir
-                .filter(|dir| cluster.losses.is_intact(dir))
-                .and_then(|dir| self.by_dir.get_mut(dir));
+            let model = dir.and_then(|dir| self.by_dir.get_mut(dir));
             let (Some(dir), Some(model), Some(offsets)) = (dir, model, handle.offsets_if_open())
             else {
                 continue;
@@ -292,6 +310,15 @@ impl Models {
             // fetched them, or at once if it fails to notice.
             if was_mishandled && handle.first_lost_offset().is_some() {
                 continue;
+            }
+            let Some(history) = history_of(&cluster.losses, partitions, id, handle) else {
+                continue;
+            };
+            if model.history < history {
+                if is_swapping(&disk.dir_contents(dir)) {
+                    continue;
+                }
+                model.restart(history, offsets.log_end);
             }
             model.clock_spread = cluster.clocks.spread();
             model.start = model.start.max(handle.earliest_offset().unwrap_or(0));
@@ -306,7 +333,7 @@ impl Models {
                     .extend(disk, dir, offsets.high_watermark, committed_at)
                     .map_err(fail)?;
             }
-            if cluster.losses.rotten.get(dir) == Some(&id) {
+            if cluster.losses.rotten.get(dir) == Some(&id) || model.end < model.inherited_end {
                 continue;
             }
             let span = (offsets.log_start, offsets.high_watermark.min(model.end));

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use ottla::storage::TopicPartition;
 use ottla_core::{log::snapshot, partition::Offsets};
 
-use super::{CommittedLog, GroundTruth, Handle};
+use super::{CommittedLog, GroundTruth, Handle, losses::history_of};
 use crate::comparisons;
 
 pub(super) const NAME: &str = "wrong_replica_state";
@@ -19,12 +19,14 @@ const MAXIMAL_ISR: &str = "incomplete_maximal_isr";
 const CHECK_INTERVAL: i64 = 100;
 
 impl GroundTruth {
-    /// The model of the partition in this directory, unless the partition may have lost records.
-    pub(crate) fn committed_log(&self, dir: &str) -> Option<&CommittedLog> {
+    /// The model of the partition in `dir`, unless it may have lost records since `history`.
+    pub(crate) fn committed_log(&self, dir: &str, history: i32) -> Option<&CommittedLog> {
         let (key, _) = self.partitions.iter().find(|it| it.1.0 == dir)?;
-        self.logs
-            .get(key)
-            .filter(|it| !it.has_gap && self.cluster.losses.is_intact(dir))
+        self.logs.get(key).filter(|it| {
+            !it.has_gap
+                && it.history == history
+                && self.cluster.losses.intact_since(dir) == Some(history)
+        })
     }
 
     /// The offsets of a broker's replica, if it is online.
@@ -66,18 +68,14 @@ impl GroundTruth {
         let key = (handle.topic_id(), handle.name().partition);
         let (dir, partition) = self.partitions.get(&key)?;
         let (log, offsets) = (self.logs.get_mut(&key)?, handle.offsets_if_open()?);
-        let history = self.cluster.losses.intact_since(dir)?;
-        // After an unclean election, only the new ISR is known to have the winner's records.
-        if history > 0
-            && !(offsets.leader_epoch >= history && partition.is_in_sync(id) && handle.is_online())
-        {
-            return None;
-        }
+        let history = history_of(&self.cluster.losses, &self.partitions, id, handle)?;
         if log.history < history {
             log.rewind(history, offsets.log_start..offsets.log_end, |it| {
                 handle.epoch_of(it)
             });
         }
+        // An unclean leader continues after the remote records that it lacks.
+        log.has_gap |= history > 0 && offsets.log_start > log.end;
         if offsets.high_watermark > log.end {
             log.extend(
                 self.cluster.server(id)?.node.disk(),
@@ -136,7 +134,9 @@ impl GroundTruth {
         offset: i64,
         bytes: &[u8],
     ) -> Option<super::Finding> {
-        let log = self.committed_log(dir).filter(|it| offset <= it.end)?;
+        let log = self
+            .committed_log(dir, self.served_history(dir)?)
+            .filter(|it| offset <= it.end)?;
         // A broker rejects a torn snapshot, and replays the log instead.
         let producers = BTreeMap::from_iter(snapshot::parse(bytes).ok()?);
         comparisons::count(SNAPSHOT);

@@ -488,7 +488,6 @@ fn random_broker_config(random: &mut SimRandom) -> BTreeMap<String, String> {
     };
     if let Some(interval) = interval {
         set("log.flush.offset.checkpoint.interval.ms", interval);
-        set("log.flush.start.offset.checkpoint.interval.ms", interval);
     }
     set("log.retention.check.interval.ms", random.within(200..=1500));
     if random.chance(1, 6) {

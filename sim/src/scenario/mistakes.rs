@@ -9,7 +9,16 @@ const MISTAKES_ONE_IN: u64 = 2;
 /// The shortest workload of a run that has no other faults. It has room for several mistakes.
 const CALM_MILLIS_MIN: u64 = 15_000;
 
+const LOG_TRUSTED: &str = "ottla.metadata.log.trusted";
+
 impl Scenario {
+    /// Whether the controllers treat every start as a restore.
+    pub(crate) fn distrusts_metadata_logs(&self) -> bool {
+        let is_false = |value: &str| value.trim().eq_ignore_ascii_case("false");
+        self.cluster.config.contains_key(LOG_TRUSTED)
+            && self.broker_values(LOG_TRUSTED).all(is_false)
+    }
+
     /// All mistakes of a run concern the same node.
     pub(super) fn maybe_add_mistakes(&mut self, seed: u64) {
         let mut random = SimRandom::new(seed, "mistakes");
@@ -55,6 +64,11 @@ impl Scenario {
                 when: None,
             });
             (at, is_first) = (at + 3 * lasts + random.within(0..=2_000), false);
+        }
+        if node.is_controller && voters >= 3 && random.chance(1, 2) {
+            self.cluster
+                .config
+                .insert(LOG_TRUSTED.into(), "false".into());
         }
         self.expect.acknowledged_min = 0;
     }

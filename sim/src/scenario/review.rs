@@ -166,6 +166,17 @@ impl Review {
                 format!("replicas = {replicas}; expected 1 to {brokers}"),
             );
         }
+        let key = super::tiering::SYSTEM_ENABLE;
+        if topic.is_tiered()
+            && !scenario
+                .broker_values(key)
+                .any(|it| it.trim().eq_ignore_ascii_case("true"))
+        {
+            reject(
+                &["config"],
+                format!("tiered storage needs {key} in [cluster.config]"),
+            );
+        }
         for (key, value) in &topic.config {
             match config::topic_key(key).map(|it| it.parse(value)) {
                 Some(Ok(_)) => {}

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::random::SimRandom;
 
-const SYSTEM_ENABLE: &str = "remote.log.storage.system.enable";
+pub(super) const SYSTEM_ENABLE: &str = "remote.log.storage.system.enable";
 const TOPIC_ENABLE: &str = "remote.storage.enable";
 
 /// One run in this many has tiered storage.

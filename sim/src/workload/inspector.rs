@@ -8,7 +8,10 @@ use ottla_client::{IsolationLevel, OffsetSpec, TopicPartition, admin::Admin};
 use ottla_io::Clock as _;
 use tokio::sync::watch;
 
-use super::{consumer, model_reader::ModelClient};
+use super::{
+    consumer,
+    model_reader::{ModelClient, served_history},
+};
 use crate::{
     comparisons,
     ground_truth::{self, CommittedLog},
@@ -60,8 +63,12 @@ async fn describe(admin: &Admin<SimIo>) {
     }
 }
 
-fn with_log<T>(partition: &TopicPartition, read: impl FnOnce(&CommittedLog) -> T) -> Option<T> {
-    ground_truth::with(|it| it.committed_log(&partition.to_string()).map(read))?
+fn with_log<T>(
+    partition: &TopicPartition,
+    history: Option<i32>,
+    read: impl FnOnce(&CommittedLog) -> T,
+) -> Option<T> {
+    ground_truth::with(|it| it.committed_log(&partition.to_string(), history?).map(read))?
 }
 
 async fn list_offsets(client: &ModelClient, admin: &Admin<SimIo>, random: &mut SimRandom) {
@@ -77,9 +84,10 @@ async fn list_offsets(client: &ModelClient, admin: &Admin<SimIo>, random: &mut S
     for _ in 0..random.within(1..=4) {
         let partition = &client.partitions[random.index(client.partitions.len())];
         let partition = TopicPartition::new(partition.name(), partition.partition);
+        let history = served_history(&partition);
         // A wrong bound shows next to a batch's timestamp.
-        let time = with_log(&partition, |log| {
-            ends.insert(partition.clone(), end_of(log));
+        let time = with_log(&partition, history, |log| {
+            ends.insert(partition.clone(), (history, end_of(log)));
             log.batch_at(random.within(0..=log.end.unsigned_abs()).cast_signed())
                 .map(|it| it.max_timestamp)
         });
@@ -98,11 +106,12 @@ async fn list_offsets(client: &ModelClient, admin: &Admin<SimIo>, random: &mut S
         );
     }
     for (partition, found) in admin.list_offsets(&request, isolation).await {
-        let (Ok(found), Some(&before), spec) = (found, ends.get(&partition), request[&partition])
+        let (Ok(found), Some(&(history, before)), spec) =
+            (found, ends.get(&partition), request[&partition])
         else {
             continue;
         };
-        let error = with_log(&partition, |log| {
+        let error = with_log(&partition, history, |log| {
             comparisons::count(WRONG_OFFSET);
             find_error(
                 log,

@@ -6,7 +6,10 @@ use ottla_io::Clock as _;
 use ottla_wire::records::Compression;
 use tokio::sync::watch;
 
-use super::{model_reader::ModelClient, producer::short_timeouts};
+use super::{
+    model_reader::{ModelClient, served_history},
+    producer::short_timeouts,
+};
 use crate::{event::headers_digest, ground_truth::Model, random::SimRandom};
 
 const WRONG_KEYED_WRITE: &str = "wrong_keyed_write";
@@ -46,13 +49,21 @@ async fn write(client: &ModelClient, mut random: SimRandom) {
             if random.chance(2, 3) {
                 record = record.value(id.repeat(random.index(4)));
             }
-            deliveries.extend(producer.queue(record).await.map(|it| (partition, id, it)));
+            let history = served_history(partition);
+            deliveries.extend(
+                producer
+                    .queue(record)
+                    .await
+                    .map(|it| (partition, history, id, it)),
+            );
         }
-        for (partition, id, delivery) in deliveries {
+        for (partition, history, id, delivery) in deliveries {
             if let Ok(metadata) = delivery.await {
-                client.check(WRONG_KEYED_WRITE, &partition.to_string(), |model, _| {
-                    is_stored_once(model, &id, metadata.offset)
-                });
+                client.check(
+                    WRONG_KEYED_WRITE,
+                    (&partition.to_string(), history),
+                    |model, _| is_stored_once(model, &id, metadata.offset),
+                );
             }
         }
         client.io.sleep(random.micros(0..=pause_max)).await;

@@ -44,15 +44,16 @@ impl ModelClient {
             .violation(self.io.process().node(), invariant, detail);
     }
 
-    /// Reports the error of `check`, unless the partition may have lost records.
+    /// Reports the error of `check`, unless the partition may have lost records since `history`.
     pub(super) fn check(
         &self,
         invariant: &'static str,
-        dir: &str,
+        (dir, history): (&str, Option<i32>),
         check: impl FnOnce(&Model, u64) -> Result<(), String>,
     ) {
         let now = self.recorder.lock().last_at();
-        let checked = ground_truth::with(|it| it.model(dir).map(|model| check(model, now)));
+        let checked =
+            ground_truth::with(|it| it.model(dir, history?).map(|model| check(model, now)));
         let checked = checked.flatten().inspect(|_| comparisons::count(invariant));
         if let Some(Err(detail)) = checked {
             self.report(invariant, format!("{dir}: {detail}"));
@@ -77,6 +78,11 @@ impl ModelClient {
                 partitions.map(|it| ottla_client::TopicPartition::new(it.name(), it.partition)),
             );
             let mut positions = BTreeMap::new();
+            let histories = BTreeMap::from_iter(
+                self.partitions
+                    .iter()
+                    .map(|it| (it.to_string(), served_history(it))),
+            );
             for _ in 0..random.within(5..=60) {
                 for record in consumer
                     .poll(Duration::from_millis(100))
@@ -88,7 +94,7 @@ impl ModelClient {
                         record.offset,
                     );
                     let from = positions.insert(dir.clone(), offset + 1).unwrap_or(0);
-                    self.check(WRONG_READ, &dir, |model, now| {
+                    self.check(WRONG_READ, (&dir, histories[&dir]), |model, now| {
                         model.check_read(from, (offset, &stored(record)), now)
                     });
                 }
@@ -96,6 +102,11 @@ impl ModelClient {
             }
         }
     }
+}
+
+/// Call this before the request whose response is checked.
+pub(super) fn served_history(partition: &impl ToString) -> Option<i32> {
+    ground_truth::with(|it| it.served_history(&partition.to_string()))?
 }
 
 fn stored(record: ConsumerRecord) -> StoredRecord {

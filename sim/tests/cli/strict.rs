@@ -43,6 +43,10 @@ fn setting_that_fails_every_run_is_rejected_once_with_its_line() {
             "num.partitions",
         ),
         (topic("partitions = 0"), "partitions = 0"),
+        (
+            topic("partitions = 1, config.'remote.storage.enable' = 'true'"),
+            "remote.log.storage.system.enable",
+        ),
         (topic("partitions = 1, replicas = 2"), "replicas = 2"),
         (
             topic("partitions = 1 }, { name = 't', partitions = 1"),
@@ -103,6 +107,18 @@ fn part_that_tests_nothing_is_a_warning_and_fails_a_strict_run() {
             1,
         ),
         (fault("fault = 'store-errors'"), "no effect", 1),
+        (
+            fault("fault = 'bit-rot', with.files = '.index'"),
+            "expect.damaged",
+            1,
+        ),
+        (
+            "topics = [{ name = 't', partitions = 1, config.'remote.storage.enable' = 'true' }]\n\
+             cluster.config.'remote.log.storage.system.enable' = 'true'"
+                .into(),
+            "no segment was uploaded",
+            1,
+        ),
         (
             fault("fault = 'disk-full', with.free_bytes = 1000000000"),
             "no effect",

@@ -32,7 +32,7 @@ impl Harness {
                 .is_none_or(|it| format!("{dir}/{FILES}").contains(it))
         });
         let Some((dir, end)) = replicas.get(random.index(replicas.len().max(1))) else {
-            return;
+            return effects::skip(effects::Skipped::NoRedundantSegment);
         };
         let is_rot = fault.fault == FaultKind::BitRot;
         let corrupt = |_| match is_rot {

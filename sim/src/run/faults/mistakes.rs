@@ -74,8 +74,9 @@ impl Harness {
         if is_backup {
             volume.copy_files();
         }
-        // A voter recognises copied files, but not a snapshot of the device.
-        let holders = match is_backup && volume.has("ottla-committed") {
+        // A voter recognises copied files. It suspects a snapshot only if it distrusts its log.
+        let is_suspected = is_backup || self.scenario().distrusts_metadata_logs();
+        let holders = match is_suspected && volume.has("ottla-committed") {
             true => MetadataHolders::One,
             false => MetadataHolders::MajorityAfterVote,
         };
