@@ -503,7 +503,8 @@ fn retained_from(now: Now, manifest: &Manifest, local: &LocalLog<'_>) -> i64 {
     // A local segment that the store has a part of is left out, so that no byte counts twice.
     let uploaded = log.segments().take_while(|it| it.base < end);
     let uploaded: u64 = uploaded.map(Segment::size).sum();
-    let mut size = manifest.size()
+    let remote = (0..manifest.segments.len()).map(|at| manifest.retained_size(at));
+    let mut size = remote.sum::<u64>()
         + log
             .bytes_below(local.high_watermark)
             .saturating_sub(uploaded);
@@ -518,7 +519,7 @@ fn retained_from(now: Now, manifest: &Manifest, local: &LocalLog<'_>) -> i64 {
         .enumerate()
         .filter(|_| config.delete)
     {
-        size -= segment.size();
+        size -= manifest.retained_size(at);
         let age = i128::from(now.wall.0) - i128::from(segment.retained_since);
         let is_old = config
             .retention_ms

@@ -285,6 +285,18 @@ impl Manifest {
         }
     }
 
+    /// The bytes of a segment that count towards `retention.bytes`. It is unknown how many of a
+    /// truncated object are still in the log, so none count. Such an object has no snapshot, and is
+    /// the last of its session.
+    pub(super) fn retained_size(&self, at: usize) -> u64 {
+        let (segment, next) = (&self.segments[at], self.segments.get(at + 1));
+        let is_last = next.is_none_or(|it| it.id.session != segment.id.session);
+        match is_last && segment.snapshot_bytes == 0 {
+            true => 0,
+            false => segment.size(),
+        }
+    }
+
     /// Removes the records from `offset` on. The sweep deletes their objects.
     pub(super) fn truncate(&mut self, offset: i64) {
         self.log_start = self.log_start.min(offset);

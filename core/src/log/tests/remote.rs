@@ -286,6 +286,24 @@ fn size_retention_counts_a_segment_in_both_tiers_once() {
     }
 }
 
+#[test]
+fn size_retention_does_not_count_the_truncated_part_of_an_object() {
+    for shared in 5..15 {
+        let (mut old, mut new) = (Fixture::new(small_config()), Fixture::new(small_config()));
+        append(&mut old, 0, 20);
+        let mut store = uploaded(&old);
+        append(&mut new, 0, shared);
+        append(&mut new, 1, 20);
+        let rest = new.log.size() - store.manifest().segments()[0].size();
+        new.log.set_config(LogConfig {
+            retention_bytes: Some(rest + 1),
+            ..small_config()
+        });
+        Leader::new(1).run_until_idle(&new, &mut store);
+        assert_eq!(store.manifest().log_start(), 0, "{shared}");
+    }
+}
+
 /// KAFKA-20609.
 #[test]
 fn local_segment_with_future_timestamps_expires_once_it_is_uploaded() {
