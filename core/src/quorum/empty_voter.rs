@@ -42,9 +42,12 @@ impl Election {
         }
         let before = self.empty_voter.logs.insert(candidate.id, log);
         if before.is_none() && !self.covers_lost_records(log) {
+            let mut missing = Vec::from_iter(self.other_voters().map(|it| it.id));
+            missing.retain(|id| !self.empty_voter.logs.contains_key(id));
             tracing::warn!(
                 candidate = candidate.id,
-                "this controller started with an empty, restored or untrusted metadata log; it will not vote until all controllers are reachable or a leader is elected"
+                ?missing,
+                "this controller started with an empty, restored or untrusted metadata log; it will not vote until all controllers are reachable or a leader is elected. If one will not return, see `ottla storage mark --help`"
             );
         }
     }

@@ -70,7 +70,10 @@ impl From<ConnectError> for Failure {
             _ if error.handshake_failure().is_some() => {
                 failure.hint("check security.protocol and the ssl.* and sasl.* client properties")
             }
-            ConnectError::Refused { .. } | ConnectError::TimedOut { .. } => {
+            ConnectError::TimedOut { .. } => {
+                failure.hint("is the broker running? one that waits for its controllers does not respond yet; see its log")
+            }
+            ConnectError::Refused { .. } => {
                 failure.hint("is the broker running? start one with `ottla server`")
             }
             ConnectError::NotKafka { .. } => {

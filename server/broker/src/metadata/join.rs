@@ -291,9 +291,13 @@ fn log_wait(start: &Start<'_>, trust: Trust, is_doubted: bool) {
         tracing::info!(
             "this controller waits to join a quorum; only `ottla storage format --standalone` founds one"
         );
+    } else if trust == Trust::Incomplete && start.voters == [start.me] {
+        tracing::warn!(
+            "this controller is the only voter in a restored or untrusted metadata log, but lists other bootstrap servers; it waits for their leader. If no voter was ever added, stop it and run `ottla storage mark current --config FILE`"
+        );
     } else if trust == Trust::Incomplete && is_doubted {
         tracing::info!(
-            "ottla.metadata.log.trusted is false, so this controller waits for a leader or for all other voters. If a voter will not return and this volume was not restored, stop the controller and run `ottla storage mark current --config FILE`"
+            "ottla.metadata.log.trusted is false, so this controller waits for a leader or for all other voters"
         );
     } else if trust == Trust::Incomplete {
         tracing::warn!(

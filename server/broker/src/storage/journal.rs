@@ -117,7 +117,7 @@ impl DirectoryJournal {
         if self.state().is_unexplained {
             tracing::warn!(
                 dir = %self.dir.display(),
-                "a journal was in use, but no partition refers to it; if files were removed or Kafka has run here since a power loss, acknowledged records may be lost"
+                "a journal was in use, but no partition refers to it. That is harmless if the broker crashed while it created or deleted the journal; if files were removed or Kafka has run here since a power loss, acknowledged records may be lost"
             );
         } else if self.state().was_unguarded {
             // The replay has removed the tokens that explained the file. If this fails, the next
