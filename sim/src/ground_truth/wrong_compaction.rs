@@ -300,7 +300,8 @@ impl Models {
     ) -> Result<(), String> {
         let now = cluster.recorder.lock().last_at();
         for handle in replicas {
-            let dir = self.dirs.get(&(handle.topic_id(), handle.name().partition));
+            let key = (handle.topic_id(), handle.name().partition);
+            let dir = self.dirs.get(&key);
             let model = dir.and_then(|dir| self.by_dir.get_mut(dir));
             let (Some(dir), Some(model), Some(offsets)) = (dir, model, handle.offsets_if_open())
             else {
@@ -314,12 +315,14 @@ impl Models {
             let Some(history) = history_of(&cluster.losses, partitions, id, handle) else {
                 continue;
             };
-            if model.history < history {
+            // If the controller knows the winner to be complete, the followers keep their logs.
+            if model.history < history && partitions[&key].1.unclean_epoch > Some(model.history) {
                 if is_swapping(&disk.dir_contents(dir)) {
                     continue;
                 }
                 model.restart(history, offsets.log_end);
             }
+            model.history = history;
             model.clock_spread = cluster.clocks.spread();
             model.start = model.start.max(handle.earliest_offset().unwrap_or(0));
             let committed_at = model.unobserved_since.remove(&id).unwrap_or(now);

@@ -108,7 +108,8 @@ fn part_that_tests_nothing_is_a_warning_and_fails_a_strict_run() {
         ),
         (fault("fault = 'store-errors'"), "no effect", 1),
         (
-            fault("fault = 'bit-rot', with.files = '.index'"),
+            fault("fault = 'bit-rot', node = 'broker1', with.files = '.index'")
+                + "\ncluster.brokers = 3",
             "expect.damaged",
             1,
         ),
