@@ -88,6 +88,12 @@ pub trait Disk: Clone + Send + Sync + 'static {
         async move { self.metadata(path).await.map(|_| 0) }
     }
 
+    /// Names the device that holds `path`, in lines of `attribute=value`. A reboot keeps the names,
+    /// and a copy of the device has others. Empty if the backend or the device has none.
+    fn device(&self, _path: &Path) -> impl Future<Output = Result<String>> + Send {
+        async { Ok(String::new()) }
+    }
+
     /// Bytes available to this process on the file system of `path`, or `u64::MAX` if the file
     /// system reports no size.
     fn free_space(&self, path: &Path) -> impl Future<Output = Result<u64>> + Send;

@@ -31,6 +31,7 @@
 mod auto_join;
 #[doc(hidden)]
 pub mod continuity;
+pub mod device;
 mod empty_voter;
 #[doc(hidden)]
 pub mod first_election;

@@ -121,8 +121,8 @@ impl Start<'_> {
     }
 }
 
-/// Whether a log that does not look like a copy counts as one. Nothing on a volume distinguishes a
-/// restored snapshot of its device from a restart, so `ottla.metadata.log.trusted` decides. A node
+/// Whether a log that does not look like a copy counts as one. Nothing distinguishes a device that
+/// was rolled back in place from a restart, so `ottla.metadata.log.trusted` decides. A node
 /// in epoch 0 is new, and the operator can mark a log as current for one start.
 #[must_use]
 pub fn may_be_snapshot(is_trusted: bool, epoch: i32, is_marked_current: bool) -> bool {

@@ -65,6 +65,7 @@ impl Disk for HostDisk {
         fn list(path: &Path) -> Vec<Entry>;
         fn metadata(path: &Path) -> Entry;
         fn identity(path: &Path) -> u128;
+        fn device(path: &Path) -> String;
         fn free_space(path: &Path) -> u64;
         fn total_space(path: &Path) -> u64;
     }

@@ -202,6 +202,11 @@ impl Disk for RealDisk {
         .await
     }
 
+    async fn device(&self, path: &Path) -> Result<String> {
+        let path = path.to_owned();
+        blocking(&self.runtime, move || os().device(&path)).await
+    }
+
     async fn free_space(&self, path: &Path) -> Result<u64> {
         let path = path.to_owned();
         blocking(&self.runtime, move || {

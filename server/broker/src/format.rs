@@ -3,7 +3,10 @@
 
 use std::{io::ErrorKind, path::PathBuf};
 
-use ottla_core::log::checkpoint::{self, MetaProperties};
+use ottla_core::{
+    log::checkpoint::{self, MetaProperties},
+    quorum::device::DEVICE_FILE,
+};
 use ottla_io::{Disk, Io};
 
 use crate::{
@@ -71,7 +74,11 @@ pub async fn mark_restored<I: Io>(
     } else if let Some(state) = QuorumState::read(disk, &path).await? {
         state.with_complete_log().write(disk, &path).await?;
     }
-    point.write(disk, &dir).await
+    point.write(disk, &dir).await?;
+    // The mark stands on whichever device the node starts next. This comes last, so that a node
+    // that crashes while it marks itself does so again.
+    storage::remove_if_exists(io, &root.join(DEVICE_FILE)).await?;
+    disk.sync_dir(root).await
 }
 
 /// Reads the identity of each log directory, including the metadata log directory.

@@ -26,6 +26,7 @@ mod compat;
 pub mod config;
 pub mod context;
 pub mod coordinator;
+mod device_file;
 pub mod dispatch;
 mod fetch_client;
 mod file_records;

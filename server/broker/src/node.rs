@@ -28,7 +28,7 @@ use crate::{
     broker_lifecycle::BrokerLifecycle,
     clock_file::ClockFile,
     coordinator::{Groups, ShareStates, Transactions},
-    dispatch,
+    device_file, dispatch,
     metadata::{self, Metadata, MetadataSettings},
     metrics::{
         ClientMetrics, Metrics, OpenTransactions, Scraper, cleaner::Cleaner, cluster,
@@ -322,9 +322,11 @@ async fn open_storage<I: Io>(
     io: &I,
     settings: &BrokerSettings,
 ) -> Result<(Storage<I>, Option<ClockFile<I>>), StartError> {
+    device_file::check(io, settings).await?;
     let clock = ClockFile::open(io, &settings.metadata).await;
     let storage = Storage::open(io.clone(), settings.storage.clone()).await;
     let storage = storage.map_err(|error| explain(error, &settings.metadata))?;
+    device_file::write(io, settings).await;
     if let Some(clock) = &clock {
         clock.write().await;
     }

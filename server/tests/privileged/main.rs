@@ -1,4 +1,5 @@
-//! Tests that mount file systems: power loss on ext4, a full disk, and a disk that reports no size.
+//! Tests that mount file systems: power loss on ext4, a copied device, a full disk, and a disk that
+//! reports no size.
 //!
 //! They need root. Where this process cannot mount, they are reported as ignored. With `CI=true`
 //! they always run, and so fail there.
@@ -21,6 +22,7 @@ mod power_loss;
 #[path = "../process/raw.rs"]
 #[allow(dead_code, reason = "shared with the `process` tests")]
 mod raw;
+mod snapshot;
 
 use std::{env, process::ExitCode};
 
@@ -40,6 +42,10 @@ fn main() -> ExitCode {
         }};
     }
     let trials = vec![
+        trial!(
+            runs_on_ext4,
+            snapshot::copied_device_counts_as_restored_once_unless_it_is_marked_current
+        ),
         trial!(
             runs_on_ext4,
             power_loss::power_loss_under_load_on_ext4_loses_and_duplicates_nothing

@@ -35,12 +35,12 @@ pub(crate) struct Disk {
     /// Holds the namespace until its standard input is closed.
     holder: Child,
     image: PathBuf,
-    mounted: PathBuf,
+    pub(crate) mounted: PathBuf,
 }
 
 impl Disk {
     /// Creates and mounts an image in `dir`. Returns `None` if this process lacks permission.
-    fn create(dir: &Path) -> Option<Self> {
+    pub(crate) fn create(dir: &Path) -> Option<Self> {
         let (image, mounted) = (dir.join("image"), dir.join("disk"));
         fs::create_dir(&mounted).unwrap();
         fs::File::create(&image)
@@ -73,7 +73,7 @@ impl Disk {
     }
 
     /// A command that runs in the disk's mount namespace.
-    fn inside(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
+    pub(crate) fn inside(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["--target", &self.holder.id().to_string(), "--mount"]);
         command.arg(program);
@@ -96,6 +96,15 @@ impl Disk {
         // SAFETY: the opcode takes a pointer to a `u32` that it only reads.
         let result = unsafe { ioctl(&root, Setter::<SHUTDOWN, u32>::new(NO_LOG_FLUSH)) };
         result.unwrap();
+    }
+
+    /// Mounts a copy of the image instead of it. No process may have a file open on it.
+    pub(crate) fn replace_with_copy(&mut self, name: &str) {
+        assert!(succeeds(self.inside("umount").arg(&self.mounted)));
+        let copy = self.image.with_file_name(name);
+        assert!(succeeds(Command::new("cp").args([&self.image, &copy])));
+        self.image = copy;
+        assert!(self.mount());
     }
 
     /// Remounts the disk. No process may have a file open on it.

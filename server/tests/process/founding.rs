@@ -81,6 +81,17 @@ impl Hosts {
         assert_ok(&self.command(&words).output().unwrap());
     }
 
+    /// Runs a command against host 1.
+    fn succeeds(&self, words: &str) -> bool {
+        let words = format!("{words} -b 127.0.0.1:{}", self.ports.clients);
+        self.command(&words).output().unwrap().status.success()
+    }
+
+    fn create_while_degraded(&self, topic: &str) {
+        let succeeds = |verb: &str| self.succeeds(&format!("topic {verb} {topic}"));
+        assert!(wait(|| succeeds("create") || succeeds("describe")));
+    }
+
     pub(crate) fn wait_until_healthy(&self, host: u8) {
         self.ask(host, "cluster health --wait 60s");
     }
@@ -409,13 +420,7 @@ fn restored_voter_and_lagging_voter_wait_for_the_complete_one_or_the_operator() 
         drop(nodes);
         hosts.copy("data1", "backup");
         let nodes = [1, 2].map(|host| hosts.start(host));
-        let succeeds = |words: &str| {
-            let words = format!("{words} -b 127.0.0.1:{}", hosts.ports.clients);
-            hosts.command(&words).output().unwrap().status.success()
-        };
-        assert!(wait(
-            || succeeds("topic create later") || succeeds("topic describe later")
-        ));
+        hosts.create_while_degraded("later");
         drop(nodes);
         hosts.copy("backup", "data1");
         if is_snapshot {
@@ -430,8 +435,8 @@ fn restored_voter_and_lagging_voter_wait_for_the_complete_one_or_the_operator() 
             hosts.mark(1, "current");
         }
         let _nodes = (hosts.start(1), returns.then(|| hosts.start(2)));
-        assert!(wait(|| succeeds("topic describe orders")));
-        assert_eq!(succeeds("topic describe later"), returns);
+        assert!(wait(|| hosts.succeeds("topic describe orders")));
+        assert_eq!(hosts.succeeds("topic describe later"), returns);
     }
 }
 
@@ -448,20 +453,14 @@ fn untrusted_voter_on_an_unmarked_snapshot_waits_for_the_complete_one() {
     hosts.copy("snapshot", "data1");
     (1..=2).for_each(|host| hosts.mark(host, "current"));
     let nodes = [1, 2].map(|host| hosts.start(host));
-    let succeeds = |words: &str| {
-        let words = format!("{words} -b 127.0.0.1:{}", hosts.ports.clients);
-        hosts.command(&words).output().unwrap().status.success()
-    };
-    assert!(wait(
-        || succeeds("topic create later") || succeeds("topic describe later")
-    ));
+    hosts.create_while_degraded("later");
     drop(nodes);
     fs::remove_dir_all(hosts.data(1)).unwrap();
     fs::rename(hosts.path("snapshot"), hosts.data(1)).unwrap();
     let [first, _third] = [1, 3].map(|host| hosts.start(host));
     assert!(wait(|| first.errors().contains("it will not vote")));
     let _second = hosts.start(2);
-    assert!(wait(|| succeeds("topic describe later")));
+    assert!(wait(|| hosts.succeeds("topic describe later")));
 }
 
 #[test]

@@ -463,6 +463,11 @@ impl Disk for SimDisk {
             .await
     }
 
+    async fn device(&self, _: &Path) -> Result<String> {
+        let serial = self.mounted.device.lock().serial;
+        Ok(serial.map_or(String::new(), |it| format!("serial={it}\n")))
+    }
+
     async fn free_space(&self, path: &Path) -> Result<u64> {
         self.perform("free_space", Cost::Memory, |state| {
             state.metadata(path)?;

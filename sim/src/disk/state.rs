@@ -35,6 +35,8 @@ pub(super) struct DiskState {
     pub(super) used: u64,
     /// Changes the identity of all files when they are copied.
     pub(super) generation: u64,
+    /// The serial number, if the device reports one.
+    pub(super) serial: Option<u64>,
     next_inode: u64,
     next_operation: u64,
     capacity: u64,
@@ -123,6 +125,7 @@ impl DiskState {
             hits: BTreeMap::new(),
             used: 0,
             generation: 0,
+            serial: None,
             next_inode: ROOT + 1,
             next_operation: 0,
             capacity,

@@ -19,6 +19,11 @@ impl Volume {
         self.0.generation += 1;
     }
 
+    /// Puts the snapshot on a new device.
+    pub(crate) fn change_device(&mut self, serial: u64) {
+        self.0.serial = Some(serial);
+    }
+
     /// Whether any directory has an entry with this name.
     pub(crate) fn has(&self, name: &str) -> bool {
         let mut inodes = self.0.inodes.values();
@@ -27,6 +32,11 @@ impl Volume {
 }
 
 impl DiskDevice {
+    /// Makes the device report a serial number.
+    pub(crate) fn report_serial(&self) {
+        self.lock().serial = Some(0);
+    }
+
     pub(crate) fn snapshot(&self) -> Volume {
         let mut copy = self.lock().clone();
         copy.process_ended();

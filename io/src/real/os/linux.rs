@@ -6,6 +6,7 @@ use std::{
     mem::MaybeUninit,
     num::NonZeroU64,
     os::fd::{AsRawFd, BorrowedFd},
+    path::Path,
 };
 
 use rustix::{
@@ -121,6 +122,10 @@ impl Os for Linux {
                 error => Err(error),
             },
         }
+    }
+
+    fn device(&self, path: &Path) -> Result<String> {
+        super::linux_device::describe(path)
     }
 
     fn is_clock_synchronized(&self) -> bool {

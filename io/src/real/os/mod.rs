@@ -5,12 +5,15 @@
 
 #[cfg(target_os = "linux")]
 mod linux;
+#[cfg(target_os = "linux")]
+mod linux_device;
 
 use std::{
     fs::{File, TryLockError},
     io::{Error, ErrorKind, Result},
     mem::MaybeUninit,
     os::fd::BorrowedFd,
+    path::Path,
     sync::atomic::{AtomicBool, Ordering},
 };
 
@@ -80,6 +83,11 @@ pub(super) trait Os: Sync {
             TryLockError::WouldBlock => Error::from(ErrorKind::WouldBlock),
             TryLockError::Error(error) => error,
         })
+    }
+
+    /// See [`Disk::device`](crate::Disk::device).
+    fn device(&self, _path: &Path) -> Result<String> {
+        Ok(String::new())
     }
 
     /// Whether a time service is known to have synchronized the wall clock.

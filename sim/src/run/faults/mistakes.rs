@@ -10,7 +10,10 @@ use std::{path::Path, time::Duration};
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use ottla::quorum::{METADATA_PARTITION_DIR, QUORUM_STATE};
-use ottla_core::journal::{BLOCK, Contents, Defect, JOURNAL_FILE, Token};
+use ottla_core::{
+    journal::{BLOCK, Contents, Defect, JOURNAL_FILE, Token},
+    quorum::device::DEVICE_FILE,
+};
 
 use super::Harness;
 use crate::{
@@ -67,15 +70,17 @@ impl Harness {
         let disk = self.server(&fault.node).node().disk();
         let mut volume = disk.snapshot();
         let now = self.world().clock().now();
-        let is_backup = self
-            .world()
-            .random(&format!("backup at {now}"))
-            .chance(1, 2);
-        if is_backup {
+        let mut random = self.world().random(&format!("backup at {now}"));
+        let (source, is_recognised) = if random.chance(1, 2) {
             volume.copy_files();
-        }
-        // A voter recognises copied files. It suspects a snapshot only if it distrusts its log.
-        let is_suspected = is_backup || self.scenario().distrusts_metadata_logs();
+            ("from a backup", true)
+        } else if random.chance(1, 2) {
+            volume.change_device(now + 1);
+            ("from a snapshot, to a new device", volume.has(DEVICE_FILE))
+        } else {
+            ("from a snapshot", false)
+        };
+        let is_suspected = is_recognised || self.scenario().distrusts_metadata_logs();
         let holders = match is_suspected && volume.has("ottla-committed") {
             true => MetadataHolders::One,
             false => MetadataHolders::MajorityAfterVote,
@@ -83,14 +88,7 @@ impl Harness {
         self.world().clock().sleep(fault.lasts.0).await;
         let restore = |_: &mut SimRandom| {
             disk.restore(volume);
-            Some(
-                if is_backup {
-                    "from a backup"
-                } else {
-                    "from a snapshot"
-                }
-                .to_owned(),
-            )
+            Some(source.to_owned())
         };
         self.mishandle(fault, holders, restore).await;
     }

@@ -59,6 +59,14 @@ impl Harness {
     /// processes, by node name.
     pub fn new(world: World, scenario: Scenario, mut processes: BTreeMap<String, Main>) -> Self {
         let servers = Server::all(&world, &scenario.cluster);
+        if scenario
+            .fault_kinds()
+            .any(|it| it == crate::scenario::FaultKind::RestoreVolume)
+        {
+            servers
+                .iter()
+                .for_each(|it| it.node().disk().report_serial());
+        }
         let mut clients = BTreeMap::new();
         for name in scenario.node_names().into_iter().skip(servers.len()) {
             // The built-in workloads need no disk.
