@@ -40,6 +40,7 @@ points! {
     TINY_METADATA_READ = "tiny-metadata-read": "A node replays one batch of the metadata log.",
     TINY_SNAPSHOT_CHUNK = "tiny-snapshot-chunk": "A node fetches 100 bytes of a metadata snapshot.",
     TINY_GROUP_LOAD = "tiny-group-load": "A coordinator loads its log one batch at a time.",
+    TINY_WRITE_BUFFER = "tiny-write-buffer": "A partition makes appends wait once 300 bytes are unwritten.",
     REPEATED_ALTER_PARTITION = "repeated-alter-partition": "A leader discards the AlterPartition response and retries.",
     REPEATED_FETCH = "repeated-fetch": "A follower discards a partition's fetch response and retries.",
     EARLY_FETCH_TIMEOUT = "early-fetch-timeout": "A node treats a responding quorum leader as unreachable.",

@@ -14,6 +14,12 @@ pub(super) const PROMISE: &str = "While the ISR is below min.insync.replicas, a 
 
 const MIN_ISR: &str = "min.insync.replicas";
 
+pub(super) fn min_isr(image: &MetadataImage, topic: &str) -> Option<usize> {
+    let of_topic = image.config(&ConfigResource::topic(topic), MIN_ISR);
+    let configured = of_topic.or(image.config(&ConfigResource::broker_default(), MIN_ISR));
+    configured?.parse().ok()
+}
+
 /// The replica that one change of a partition has dropped without a reason. `broker_epochs` are
 /// those from before the change.
 pub(super) fn find(
@@ -22,9 +28,7 @@ pub(super) fn find(
     broker_epochs: &BTreeMap<i32, i64>,
     (before, now): (&PartitionImage, &PartitionImage),
 ) -> Option<i32> {
-    let of_topic = image.config(&ConfigResource::topic(topic), MIN_ISR);
-    let configured = of_topic.or(image.config(&ConfigResource::broker_default(), MIN_ISR));
-    let minimum = configured?.parse::<usize>().ok()?.min(now.replicas.len());
+    let minimum = min_isr(image, topic)?.min(now.replicas.len());
     // Between two changes the ISR may have been large enough.
     let is_one_change = now.partition_epoch == before.partition_epoch + 1;
     if !image.elr_enabled() || !is_one_change || now.isr.len() >= minimum {

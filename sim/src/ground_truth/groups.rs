@@ -80,6 +80,8 @@ struct Delivery {
     is_done: bool,
     /// The sequence at which an accept or reject was confirmed.
     final_since: Option<u64>,
+    /// The sequence at which a release was last confirmed, and the count that it stored.
+    released: Option<(u64, i16)>,
 }
 
 #[derive(Debug, Default)]
@@ -182,6 +184,12 @@ impl GroupLedger {
             _ if delivery.final_since.is_some_and(|since| since < sent) => {
                 "after its acknowledgement was confirmed".to_owned()
             }
+            _ if delivery
+                .released
+                .is_some_and(|(since, stored)| since < sent && count <= stored) =>
+            {
+                "after the release of that or a later delivery was confirmed".to_owned()
+            }
             _ if !(1..=DELIVERY_LIMIT).contains(&count) => "outside the delivery limit".to_owned(),
             (Some(new), Some((other, old)))
                 if new.received < old.until
@@ -222,13 +230,14 @@ impl GroupLedger {
         delivery.is_done |= is_final;
     }
 
-    pub(crate) fn on_final(&mut self, record: RecordId) {
+    /// The broker has confirmed the acknowledgement of delivery `count`.
+    pub(crate) fn on_acknowledged(&mut self, (record, count): (RecordId, i16), is_final: bool) {
         let sequence = self.next_sequence();
-        self.deliveries
-            .entry(record)
-            .or_default()
-            .final_since
-            .get_or_insert(sequence);
+        let delivery = self.deliveries.entry(record).or_default();
+        match is_final {
+            true => _ = delivery.final_since.get_or_insert(sequence),
+            false => delivery.released = Some((sequence, count)),
+        }
     }
 
     /// What still keeps the groups from being complete. Each of `tasks` needs one holder.

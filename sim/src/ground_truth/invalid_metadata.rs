@@ -2,10 +2,11 @@
 
 use ottla_core::metadata::{MetadataImage, PartitionImage};
 
+use super::Cluster;
 use crate::comparisons;
 
 pub(super) const NAME: &str = "invalid_metadata";
-pub(super) const PROMISE: &str = "A partition's leader is an unfenced ISR member, its ISR and ELR are disjoint sets of its replicas, and each change raises its epochs.";
+pub(super) const PROMISE: &str = "A partition's leader is an unfenced ISR member, its ISR and ELR are disjoint sets of its replicas, and each change raises its epochs. Its replicas change only as a client asked, and a new one must join the ISR first.";
 
 /// The first rule that a partition breaks.
 pub(super) fn broken_rule(
@@ -42,4 +43,11 @@ pub(super) fn broken_rule(
     comparisons::count(NAME);
     let mut broken = rules.into_iter().filter(|(is_broken, _)| *is_broken);
     broken.next().map(|(_, rule)| rule)
+}
+
+pub(super) fn report(cluster: &mut Cluster, dir: &str, now: &PartitionImage, rule: &str) {
+    let (replicas, leader, isr) = (&now.replicas, now.leader, &now.isr);
+    let detail =
+        format!("{dir} has replicas {replicas:?}, leader {leader} and ISR {isr:?}: {rule}");
+    cluster.report(NAME, -1, detail);
 }

@@ -66,18 +66,10 @@ pub(super) fn topic_of(dir: &str) -> &str {
     dir.rsplit_once('-').map_or(dir, |it| it.0)
 }
 
-/// Whether a replica outside the ISR and the ELR may have been elected between the two states.
-fn may_be_unclean(before: &PartitionImage, now: &PartitionImage) -> bool {
-    let was_eligible = |id| {
-        // Without an ELR, the ISR of a leaderless partition keeps a member that has lost its disk.
-        before.is_in_sync(id) && before.leader().is_some()
-            || before.eligible_leader_replicas.contains(&id)
-    };
-    let has_skipped_changes = now.partition_epoch > before.partition_epoch + 1;
-    now.leader_epoch > before.leader_epoch
-        && now
-            .leader()
-            .is_some_and(|id| has_skipped_changes || !was_eligible(id))
+/// Whether the controller has declared an unclean election between the two states. Its recovery,
+/// which compares the logs, must lose nothing.
+fn is_unclean(before: &PartitionImage, now: &PartitionImage) -> bool {
+    now.unclean_epoch > Some(before.leader_epoch) && now.leader().is_some()
 }
 
 /// The state between an unclean election and the fencing of its winner, if one image has both.
@@ -182,7 +174,7 @@ impl GroundTruth {
         let Some((dir, _)) = self
             .partitions
             .get(&key)
-            .filter(|it| may_be_unclean(&it.1, now))
+            .filter(|it| is_unclean(&it.1, now))
         else {
             return;
         };

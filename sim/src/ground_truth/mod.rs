@@ -11,9 +11,12 @@ mod groups;
 mod incomplete_replica;
 mod invalid_metadata;
 mod losses;
+mod metadata_changes;
+mod metadata_snapshot;
 mod minority_leader;
 mod mistakes;
 mod premature_claim;
+mod reassignments;
 mod replay_divergence;
 mod retention;
 mod tiering;
@@ -33,10 +36,7 @@ use ottla::{
     broker::Broker,
     storage::{PartitionHandle, TopicPartition},
 };
-use ottla_core::{
-    metadata::{MetadataImage, PartitionImage},
-    partition::Offsets,
-};
+use ottla_core::{metadata::PartitionImage, partition::Offsets};
 use ottla_io::objects::MemoryStore;
 use ottla_wire::Uuid;
 
@@ -126,6 +126,8 @@ struct Cluster {
     recorder: Recorder,
     servers: Vec<Server>,
     violated: BTreeSet<&'static str>,
+    /// The highest offset of a DeleteRecords request for each partition's directory.
+    deletions: BTreeMap<String, i64>,
 }
 
 impl Cluster {
@@ -175,6 +177,8 @@ pub(crate) struct GroundTruth {
     broker_epochs: BTreeMap<i32, i64>,
     /// Whether the previous image had eligible leader replicas.
     had_elr: bool,
+    /// Each topic's `min.insync.replicas` in the previous image.
+    min_isrs: BTreeMap<Uuid, Option<usize>>,
     registered_clones: BTreeSet<IpAddr>,
     commits: incomplete_replica::Commits,
     votes: minority_leader::Votes,
@@ -183,6 +187,7 @@ pub(crate) struct GroundTruth {
     tiers: tiering::Tiers,
     pub(crate) ledger: transactions::Ledger,
     pub(crate) groups: GroupLedger,
+    pub(crate) reassignments: reassignments::Reassignments,
 }
 
 /// Calls `update` with the run's ground truth, if the run is observed.
@@ -225,6 +230,7 @@ impl GroundTruth {
                 losses: losses::Losses::default(),
                 servers: nodes.into_iter().map(server).collect(),
                 violated: BTreeSet::new(),
+                deletions: BTreeMap::new(),
             },
             seen: BTreeMap::new(),
             compared: BTreeMap::new(),
@@ -233,6 +239,8 @@ impl GroundTruth {
             tiers: tiering::Tiers::new(scenario),
             ledger: transactions::Ledger::default(),
             groups: GroupLedger::default(),
+            reassignments: reassignments::Reassignments::default(),
+            min_isrs: BTreeMap::new(),
             applied: -1,
             controller: (-1, -1),
             may_miss_metadata: false,
@@ -566,82 +574,5 @@ impl GroundTruth {
                 voters.record().is_some() && voters.iter().all(|voter| voter.key != me)
             })
         })
-    }
-
-    /// `node` is the first to apply this image.
-    fn on_newest_image(&mut self, node: NodeId, image: &MetadataImage) {
-        self.partitions
-            .retain(|(topic, _), _| image.topic_by_id(*topic).is_some());
-        for topic in image.topics() {
-            for index in 0..topic.partition_count() {
-                let Some(now) = topic.partition(index) else {
-                    continue;
-                };
-                let before = self.partitions.get(&(topic.id, index));
-                let rule = invalid_metadata::broken_rule(image, before.map(|it| &it.1), now);
-                if let Some(rule) = rule {
-                    let (name, leader, isr) = (&topic.name, now.leader, &now.isr);
-                    let detail =
-                        format!("{name}-{index} has leader {leader} and ISR {isr:?}: {rule}");
-                    self.cluster.report(invalid_metadata::NAME, -1, detail);
-                }
-                if before.is_some_and(|(_, before)| before == now) {
-                    continue;
-                }
-                let dir = format!("{}-{index}", topic.name);
-                if let Some((_, before)) = before {
-                    let leader = self.cluster.server(now.leader);
-                    emit_events(leader.map_or(node, |it| it.node.id()), before, now);
-                    if !self.cluster.losses.is_destroyed(&dir)
-                        && self.had_elr
-                        && let Some(id) = forgotten_eligible_replica::find(
-                            image,
-                            &topic.name,
-                            &self.broker_epochs,
-                            (before, now),
-                        )
-                    {
-                        let detail = forgotten_eligible_replica::describe(id, &dir, now);
-                        self.cluster
-                            .report(forgotten_eligible_replica::NAME, id, detail);
-                    }
-                }
-                self.changed_partitions.insert((topic.id, index));
-                self.note_election(image, (topic.id, index), now);
-                let policy = image
-                    .topic_configs(&topic.name)
-                    .get("cleanup.policy")
-                    .map(|it| &**it);
-                let mut policies = policy
-                    .into_iter()
-                    .chain(self.cluster.scenario.broker_values("log.cleanup.policy"));
-                self.logs.entry((topic.id, index)).or_default().is_compacted =
-                    policies.any(|it| it.contains("compact"));
-                self.partitions
-                    .insert((topic.id, index), (dir, now.clone()));
-            }
-        }
-        self.check_registrations(image);
-        self.models.on_image(image);
-        self.tiers.on_image(image);
-        self.had_elr = image.elr_enabled();
-        self.broker_epochs = image.brokers().map(|it| (it.id, it.epoch)).collect();
-    }
-}
-
-/// Reports the `metadata:` events of a partition's change, on its leader if it has one.
-fn emit_events(node: NodeId, before: &PartitionImage, now: &PartitionImage) {
-    let is_reassigning = !now.adding_replicas.is_empty() || !now.removing_replicas.is_empty();
-    let events = [
-        (
-            "leader-changed",
-            now.leader != before.leader && now.leader >= 0,
-        ),
-        ("leaderless", now.leader != before.leader && now.leader < 0),
-        ("reassigning", is_reassigning),
-        ("eligible-replica", !now.eligible_leader_replicas.is_empty()),
-    ];
-    for (name, _) in events.into_iter().filter(|(_, occurs)| *occurs) {
-        probes::emit(node, "metadata", name);
     }
 }

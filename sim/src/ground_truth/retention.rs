@@ -45,6 +45,12 @@ impl GroundTruth {
         Duration::from_nanos(self.cluster.clocks.spread())
     }
 
+    /// A client is about to send DeleteRecords for the partition in `dir`.
+    pub(crate) fn on_deletion_request(&mut self, dir: String, before: i64) {
+        let highest = self.cluster.deletions.entry(dir).or_default();
+        *highest = before.max(*highest);
+    }
+
     /// The earliest time that any server may use for expiry.
     pub(crate) fn slowest_clock(&self) -> i64 {
         *self.cluster.clocks.at(self.cluster.clock.now()).start()
@@ -58,10 +64,11 @@ pub(super) fn check_deletion(
     deleted: &[BatchHeader],
 ) -> Option<()> {
     let (ms, bytes) = cluster.scenario.fixed_retention(&handle.name().topic)?;
-    let workload = &cluster.scenario.workload;
-    if workload.deletes_records && workload.admins > 0 || cluster.server(id)?.was_mishandled {
+    if cluster.server(id)?.was_mishandled {
         return None;
     }
+    let asked = cluster.deletions.get(&handle.name().to_string());
+    let deleted = &deleted[deleted.partition_point(|it| Some(&it.last_offset()) < asked)..];
     // With both limits, the size may account for all segments but the last.
     let by_age = deleted
         .iter()

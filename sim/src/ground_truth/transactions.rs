@@ -53,6 +53,20 @@ impl Ledger {
         self.intents.insert(name.to_owned(), intent);
     }
 
+    /// Checks the metadata of an offset that OffsetFetch has returned.
+    pub(crate) fn check_fetched_offset(&self, metadata: &str) -> Option<Finding> {
+        let name = transaction_name(metadata)?;
+        comparisons::count(TORN);
+        (*self.intents.get(name)? == Intent::NoCommit).then(|| {
+            (
+                TORN,
+                format!(
+                    "OffsetFetch returned the offset of transaction {name}, which was not committed"
+                ),
+            )
+        })
+    }
+
     /// The violations, once no transaction is open.
     pub(super) fn check(&self, models: &Models) -> Vec<(&'static str, String)> {
         let copies = wrong_copy(models);
@@ -82,10 +96,7 @@ impl Ledger {
     fn torn(&self, models: &Models) -> Option<String> {
         let mut visible = BTreeMap::<String, Vec<String>>::new();
         for (dir, offset, value) in visible_values(models, "") {
-            let name = value
-                .split_once("[txn ")
-                .and_then(|(_, rest)| rest.split_once(']'));
-            if let Some((name, _)) = name {
+            if let Some(name) = transaction_name(&value) {
                 visible
                     .entry(name.to_owned())
                     .or_default()
@@ -108,6 +119,10 @@ impl Ledger {
                 .then(|| format!("transaction {name} is {intent:?}, and visible at {found:?}"))
         })
     }
+}
+
+fn transaction_name(value: &str) -> Option<&str> {
+    Some(value.split_once("[txn ")?.1.split_once(']')?.0)
 }
 
 /// The visible values of the partitions whose directory name starts with `prefix`.

@@ -315,14 +315,13 @@ impl Models {
             let Some(history) = history_of(&cluster.losses, partitions, id, handle) else {
                 continue;
             };
-            // If the controller knows the winner to be complete, the followers keep their logs.
-            if model.history < history && partitions[&key].1.unclean_epoch > Some(model.history) {
+            if model.history < history {
                 if is_swapping(&disk.dir_contents(dir)) {
                     continue;
                 }
                 model.restart(history, offsets.log_end);
             }
-            model.history = history;
+
             model.clock_spread = cluster.clocks.spread();
             model.start = model.start.max(handle.earliest_offset().unwrap_or(0));
             let committed_at = model.unobserved_since.remove(&id).unwrap_or(now);

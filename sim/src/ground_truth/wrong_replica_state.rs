@@ -4,7 +4,10 @@
 use std::collections::BTreeMap;
 
 use ottla::storage::TopicPartition;
-use ottla_core::{log::snapshot, partition::Offsets};
+use ottla_core::{
+    log::{index::txn, snapshot},
+    partition::Offsets,
+};
 
 use super::{CommittedLog, GroundTruth, Handle, losses::history_of};
 use crate::comparisons;
@@ -13,6 +16,7 @@ pub(super) const NAME: &str = "wrong_replica_state";
 pub(super) const PROMISE: &str = "Each replica's producers, open transactions, last stable offset and leader epochs equal a replay of the committed batches.";
 
 const SNAPSHOT: &str = "invalid_producer_snapshot";
+const INDEX: &str = "invalid_index";
 const MAXIMAL_ISR: &str = "incomplete_maximal_isr";
 
 /// A replica in the same leader epoch is compared again after this many records.
@@ -59,8 +63,40 @@ impl GroundTruth {
                 .flat_map(|it| it.storage.iter())
             {
                 self.check_replica(id, &handle);
+                self.check_transaction_indexes(id, &handle);
             }
         }
+    }
+
+    /// Each entry must name another marker of its producer. A wrong one hides committed records,
+    /// but only once this replica leads.
+    fn check_transaction_indexes(&mut self, id: i32, handle: &Handle) -> Option<()> {
+        let dir = handle.name().to_string();
+        let log = self.committed_log(&dir, self.served_history(&dir)?)?;
+        let mut batches = log.within(0..log.end).iter();
+        if !handle.is_online() || !batches.any(|it| it.attributes.is_transactional()) {
+            return None;
+        }
+        let files = self.cluster.server(id)?.node.disk().dir_contents(&dir);
+        let indexes = files.iter().filter(|it| it.0.ends_with(".txnindex"));
+        let entries = indexes.flat_map(|it| txn::decode_all(it.1).unwrap_or_default());
+        // The iterator only advances, so a repeated entry finds no marker.
+        let mut markers = log
+            .within(0..log.end)
+            .iter()
+            .filter(|it| it.attributes.is_control());
+        let wrong = entries
+            .filter(|it| it.last_offset < log.end)
+            .find(|entry| {
+                !markers.any(|it| {
+                    (it.base_offset, it.producer_id) == (entry.last_offset, entry.producer_id)
+                })
+            })?;
+        let detail = format!(
+            "a transaction index of {dir} on broker {id} has {wrong:?}, but the log has no such marker"
+        );
+        self.cluster.report(INDEX, id, detail);
+        Some(())
     }
 
     /// Updates the model from a replica that has changed, and checks the replica.

@@ -369,7 +369,9 @@ impl Harness {
             Role::Transactor => transactor::run(plan(own), random, stop).boxed(),
             Role::Copier => copier::run(plan(own), random, stop).boxed(),
             Role::Provisioner => provisioner::run(own, random, stop).boxed(),
-            Role::Operator => operator::run(own, random, stop).boxed(),
+            Role::Operator => {
+                operator::run(own, self.scenario().topics.clone(), random, stop).boxed()
+            }
             Role::Inspector => inspector::run(
                 ModelClient {
                     partitions: self.all_partitions(),

@@ -93,7 +93,7 @@ impl Harness {
                 .all(|it| it.parse().is_ok_and(|it: i64| it <= CHECK_INTERVAL_MS_MAX));
         let (ms, bytes) = scenario
             .fixed_retention(dir.rsplit_once('-')?.0)
-            .filter(|_| is_frequent)?;
+            .filter(|it| is_frequent && *it != (None, None))?;
         let (mut newest, mut rest) = (None, 0);
         server
             .node()

@@ -82,6 +82,7 @@ pub(super) static STORAGE: Focus = Focus {
         &buggify::LATE_FETCH_READ,
         &buggify::LATE_SEGMENT_SWAP,
         &buggify::LATE_JOURNAL_FRAME,
+        &buggify::TINY_WRITE_BUFFER,
     ],
 };
 
@@ -123,7 +124,7 @@ pub(super) static PRODUCERS: Focus = Focus {
         (ApiKey::Produce, "response:Metadata"),
         (ApiKey::Metadata, "metadata:leader-changed"),
     ],
-    points: &[&buggify::LATE_DISK_COMPLETION],
+    points: &[&buggify::LATE_DISK_COMPLETION, &buggify::TINY_WRITE_BUFFER],
 };
 
 pub(super) static REPLICATION: Focus = Focus {

@@ -171,17 +171,23 @@ impl Scenario {
             || jumps.fold(0, u64::saturating_add) >= HALF_A_DAY_MS
     }
 
-    /// [`Scenario::retention`] of a plain local topic, if it has a limit and nothing changes that.
+    /// [`Scenario::retention`] of a local topic, if nothing changes that. Compaction changes the
+    /// age of a segment, so a topic with both policies has no result.
     pub(crate) fn fixed_retention(&self, topic: &str) -> Option<(Option<i64>, Option<i64>)> {
         let topic = self
             .topic(topic)
-            .filter(|it| !it.is_tiered() && !it.is_compacted() && self.applications.is_empty())?;
+            .filter(|it| !it.is_tiered() && self.applications.is_empty())?;
+        if topic.is_compacted() {
+            return (!topic.config["cleanup.policy"].contains("delete")).then_some((None, None));
+        }
         let mut changed = self.faults.iter().flat_map(|it| it.with.config.keys());
         let is_changed = changed.any(|it| it == "log.retention.ms" || it == "log.retention.bytes");
         let has_other_unit = ["log.retention.minutes", "log.retention.hours"]
             .iter()
             .any(|it| self.broker_values(it).next().is_some());
-        Some(self.retention(topic))
-            .filter(|it| *it != (None, None) && !is_changed && !has_other_unit)
+        let retention = self.retention(topic);
+        let may_reach_default =
+            retention == (None, None) && (self.cluster.upgraded || self.can_end_a_day(&[]));
+        (!is_changed && !has_other_unit && !may_reach_default).then_some(retention)
     }
 }

@@ -25,6 +25,7 @@ use super::{
 };
 use crate::{
     event::{NodeId, Recorder, TopicPartition, WorkloadEvent},
+    ground_truth,
     io::SimIo,
     random::SimRandom,
 };
@@ -309,16 +310,19 @@ impl Administrator {
         };
         let record_count = u64::try_from(end - start).unwrap_or(0);
         let before = start + random.within(0..=record_count).cast_signed();
-        let (all, known_end) = (random.chance(1, 6), self.raw.has_one_broker());
+        let all = random.chance(1, 6);
+        let (dir, most) = (partition.to_string(), if all { i64::MAX } else { before });
+        ground_truth::with(|it| it.on_deletion_request(dir.clone(), most));
         self.work(WorkloadEvent::DeletionAsked {
             partition: partition.clone(),
-            before: if all { i64::MAX } else { before },
+            before: most,
         });
         let target = ClientPartition::new(partition.name(), partition.partition);
         let request = BTreeMap::from([(target.clone(), if all { HIGH_WATERMARK } else { before })]);
         if let Some(Ok(log_start)) = self.admin.delete_records(&request).await.get(&target) {
-            // Deleting up to the high watermark must cover the end offset seen before. This holds
-            // only for a single broker, because a new leader's high watermark may lag.
+            // Deleting up to the high watermark must cover the end offset seen before.
+            let known_end = self.raw.has_one_broker()
+                || ground_truth::with(|it| it.losses().is_intact(&dir)) == Some(true);
             let least = if all && known_end { end } else { 0 };
             let log_start = least.max(*log_start);
             self.work(WorkloadEvent::Deleted {
@@ -396,6 +400,7 @@ impl Administrator {
         }
         let cancels = random.chance(1, 4);
         let to = (!cancels).then_some(replicas);
+        ground_truth::with(|it| it.reassignments.on_request(name.to_string(), to.clone()));
         // Ignore errors, because a later step tries again.
         let _ = self.admin.reassign_partitions(&[(name, to)].into()).await;
     }

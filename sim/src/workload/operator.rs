@@ -1,12 +1,13 @@
 //! A client that reorganizes the cluster under load. It reassigns the partitions of any topic,
-//! replaces and cancels those reassignments, elects preferred leaders, and upgrades features.
-//! Failed requests are ignored, because the ground truth checks whatever the controller did.
+//! replaces and cancels those reassignments, elects preferred leaders, changes
+//! `min.insync.replicas`, and upgrades features. Failed requests are ignored, because the ground
+//! truth checks whatever the controller did.
 
 use std::collections::BTreeMap;
 
 use ottla_client::{
     TopicPartition,
-    admin::{Admin, ElectionType},
+    admin::{Admin, ConfigAlteration, ConfigResource, ElectionType},
 };
 use ottla_core::metadata::features::FINALIZED;
 use ottla_io::Clock as _;
@@ -14,22 +15,52 @@ use ottla_wire::messages::ApiVersionsRequest;
 use tokio::sync::watch;
 
 use super::{consumer, model_reader::ModelClient, raw::RawClient};
-use crate::{io::SimIo, random::SimRandom};
+use crate::{ground_truth, io::SimIo, random::SimRandom, scenario::Topic};
+
+const MIN_ISR: &str = "min.insync.replicas";
 
 /// Runs until `stop` is set.
-pub(crate) async fn run(client: ModelClient, mut random: SimRandom, stop: watch::Receiver<bool>) {
+pub(crate) async fn run(
+    client: ModelClient,
+    topics: Vec<Topic>,
+    mut random: SimRandom,
+    stop: watch::Receiver<bool>,
+) {
     let Some(admin) = consumer::admin(client.io.clone(), &client.bootstrap) else {
         return;
     };
     let mut raw = RawClient::new(client.io.clone(), client.bootstrap.clone());
     while !*stop.borrow() {
-        match random.index(6) {
+        match random.index(7) {
             0 => drop(admin.elect_leaders(ElectionType::Preferred, None).await),
             1 | 2 => drop(upgrade(&mut raw, &mut random).await),
+            3 if !topics.is_empty() => {
+                let topic = &topics[random.index(topics.len())];
+                raise_min_isr(&client, &admin, topic, &mut random).await;
+            }
             _ => reassign(&client, &admin, &mut random).await,
         }
         client.io.sleep(random.micros(10_000..=600_000)).await;
     }
+}
+
+/// Makes a topic require all its replicas for a while, and then restores its setting.
+async fn raise_min_isr(
+    client: &ModelClient,
+    admin: &Admin<SimIo>,
+    topic: &Topic,
+    random: &mut SimRandom,
+) {
+    let all = client.bootstrap.split(',').count().to_string();
+    let original = match topic.config.get(MIN_ISR) {
+        Some(value) => ConfigAlteration::set(MIN_ISR, value.as_str()),
+        None => ConfigAlteration::delete(MIN_ISR),
+    };
+    let resource = ConfigResource::topic(topic.name.as_str());
+    let raised = ConfigAlteration::set(MIN_ISR, all.as_str());
+    drop(admin.alter_configs(&resource, &[raised], false).await);
+    client.io.sleep(random.micros(0..=2_000_000)).await;
+    drop(admin.alter_configs(&resource, &[original], false).await);
 }
 
 /// Raises one feature that is below its latest level.
@@ -84,6 +115,9 @@ async fn reassign(client: &ModelClient, admin: &Admin<SimIo>, random: &mut SimRa
                 .clone()
                 .map(|it| (it, (!cancels).then(|| random_replicas(brokers, random)))),
         );
+        for (partition, to) in moves.clone() {
+            ground_truth::with(|it| it.reassignments.on_request(partition.to_string(), to));
+        }
         drop(admin.reassign_partitions(&moves).await);
         let longest = random.pick(&[20_000, 200_000, 1_000_000]);
         client.io.sleep(random.micros(0..=longest)).await;

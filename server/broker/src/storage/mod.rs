@@ -411,7 +411,7 @@ impl<I: Io> Storage<I> {
         };
         let config = config.into();
         hosted.location().configure(&config);
-        let configure = Input::Configure(Box::new(config));
+        let configure = configuration_input(config);
         hosted.state().step(&hosted.io, configure);
         hosted.wakeup.notify_one();
         true
@@ -745,4 +745,10 @@ impl<I: Io> Shared<I> {
         let path = &self.directories[directory].path;
         self.settings.cordoned_log_dirs.contains(path)
     }
+}
+
+fn configuration_input(mut config: PartitionConfig) -> Input {
+    config.unwritten_bytes_max =
+        crate::buggify::TINY_WRITE_BUFFER.choose(config.unwritten_bytes_max, 300);
+    Input::Configure(Box::new(config))
 }

@@ -10,7 +10,7 @@ use std::{
 use futures_util::FutureExt;
 use ottla_core::{
     log::{FileName, Log, checkpoint, summary::Owner},
-    partition::{Input, Partition, PartitionConfig, TopicPartition},
+    partition::{Partition, PartitionConfig, TopicPartition},
     replica::{CheckpointedState, Replica, Start},
 };
 use ottla_io::{Disk, Io};
@@ -241,7 +241,7 @@ impl<I: Io> Shared<I> {
         let replica = Replica::new(start, config.clone(), CheckpointedState::default());
         let topic = StoredTopicId::Topic(topic_id);
         let hosted = HostedPartition::new(name.clone(), topic, location, replica, node_id);
-        let configure = Input::Configure(Box::new(config));
+        let configure = super::configuration_input(config);
         hosted.state().step(&self.io, configure);
         self.install(Arc::clone(&hosted), directory);
         // Once a checkpoint lists the partition, the next start notices if it is missing.

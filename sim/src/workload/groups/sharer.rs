@@ -189,7 +189,7 @@ async fn acknowledge(
             .for_each(|record| consumer.acknowledge(record, Outcome::Renew));
         consumer.commit().await;
     }
-    let mut finals = Vec::new();
+    let mut sent = Vec::new();
     for record in &records {
         let outcome = match random.index(30) {
             _ if record.record.value_text() == POISON => Outcome::Release,
@@ -200,16 +200,15 @@ async fn acknowledge(
         };
         ledger(|it| it.on_acknowledging(&own.holder, id(record), outcome != Outcome::Release));
         consumer.acknowledge(record, outcome);
-        finals.extend((outcome != Outcome::Release).then_some(record));
+        sent.push((record, outcome != Outcome::Release));
     }
     // Otherwise the next fetch carries the acknowledgements.
     if random.chance(3, 4) {
         let results = consumer.commit().await;
-        let is_confirmed =
-            |record: &&&ShareRecord| results.get(&record.record.topic_partition()) == Some(&Ok(()));
-        finals
-            .iter()
-            .filter(is_confirmed)
-            .for_each(|record| ledger(|it| it.on_final(id(record))));
+        for (record, is_final) in sent {
+            if results.get(&record.record.topic_partition()) == Some(&Ok(())) {
+                ledger(|it| it.on_acknowledged((id(record), record.delivery_count), is_final));
+            }
+        }
     }
 }

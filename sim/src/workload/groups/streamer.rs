@@ -71,6 +71,7 @@ pub(crate) async fn run(own: GroupClient, random: SimRandom, stop: watch::Receiv
             random: random.branch(&index.to_string()),
             epoch: 0,
             owned: BTreeSet::new(),
+            reported: None,
         }
         .run()
     };
@@ -83,6 +84,8 @@ struct Thread {
     random: SimRandom,
     epoch: i32,
     owned: BTreeSet<Task>,
+    /// What the coordinator knows this thread to own, if the last heartbeat succeeded.
+    reported: Option<BTreeSet<Task>>,
 }
 
 impl Thread {
@@ -110,17 +113,20 @@ impl Thread {
     }
 
     async fn heartbeat(&mut self, member_id: &Str) {
+        // Java's clients omit what has not changed.
+        let is_unchanged = self.reported.take().as_ref() == Some(&self.owned);
+        let is_full = !is_unchanged || self.epoch <= 0 || self.random.chance(1, 2);
         let list = |is_active| {
             let owned = self.owned.iter().filter(|task| task.0 == is_active);
-            Some(
+            is_full.then(|| {
                 owned
                     .map(|(_, id, index)| TaskIds {
                         subtopology_id: id.clone(),
                         partitions: vec![*index],
                         ..Default::default()
                     })
-                    .collect(),
-            )
+                    .collect()
+            })
         };
         let request = StreamsGroupHeartbeatRequest {
             group_id: GROUP.into(),
@@ -131,7 +137,7 @@ impl Thread {
             process_id: Some(self.own.holder.0.as_str().into()),
             active_tasks: list(true),
             standby_tasks: list(false),
-            warmup_tasks: Some(Vec::new()),
+            warmup_tasks: is_full.then(Vec::new),
             ..Default::default()
         };
         let sent = ledger(|it| it.next_sequence());
@@ -146,6 +152,7 @@ impl Thread {
         match response.error_code.into() {
             ErrorCode::None => {
                 self.own.check(|it| it.on_confirmed(&self.own.holder, sent));
+                self.reported = Some(self.owned.clone());
                 self.adopt(response);
             }
             ErrorCode::FencedMemberEpoch

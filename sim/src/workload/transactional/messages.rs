@@ -27,7 +27,7 @@ use crate::{
     },
 };
 
-const GROUP: &str = "transactors";
+pub(super) const GROUP: &str = "transactors";
 /// Enough to try every broker while a coordinator loads.
 const ATTEMPTS_MAX: u32 = 60;
 

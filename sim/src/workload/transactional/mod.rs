@@ -2,6 +2,7 @@
 
 pub(crate) mod copier;
 pub(super) mod messages;
+mod offset_reader;
 pub(crate) mod transactor;
 
 use std::time::Duration;

@@ -2,9 +2,9 @@
 //! also plays the network and its own zombies: requests of ended transactions arrive again, or for
 //! the first time, during later ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::{join, select};
+use futures_util::future::{join3, select};
 use ottla_core::{partition::ProducerIdAndEpoch, time::Instant};
 use ottla_io::{Clock as _, Spawn as _};
 use ottla_wire::{ErrorCode, records::BatchBuilder};
@@ -46,6 +46,7 @@ struct Transactor<'a> {
 /// Runs until `stop` is set.
 pub(crate) async fn run(plan: TransactionPlan, random: SimRandom, mut stop: watch::Receiver<bool>) {
     let reads = plan.client.read(random.branch("reads"));
+    let offsets = super::offset_reader::run(&plan.client, random.branch("offsets"));
     let mut transactor = Transactor {
         connections: Connections::new(&plan.client),
         plan: &plan,
@@ -85,7 +86,7 @@ pub(crate) async fn run(plan: TransactionPlan, random: SimRandom, mut stop: watc
         }
     };
     select(
-        Box::pin(join(reads, writes)),
+        Box::pin(join3(reads, offsets, writes)),
         Box::pin(stop.wait_for(|stop| *stop)),
     )
     .await;
@@ -189,7 +190,7 @@ impl Transactor<'_> {
             self.send(Step::AddPartitions(self.plan.client.partitions.clone()))
                 .await?;
         }
-        let mut writes = self.random.within(1..=3) as usize;
+        let mut writes = self.random.pick(&[1, 1, 2, 2, 3, 5]);
         for _ in 0..writes {
             let produce = self.next_write(&name).await?;
             self.send(produce).await?;
@@ -228,7 +229,7 @@ impl Transactor<'_> {
                     .io
                     .sleep(TIMEOUT.mul_f64(self.random.pick(&[0.4, 1.3])))
                     .await;
-                Ok(self.end(&name, Some(writes)).await.unwrap_or(false))
+                Ok(self.end_late(&name, writes).await.unwrap_or(false))
             }
         }
     }
@@ -241,9 +242,21 @@ impl Transactor<'_> {
             .partitions
             .iter()
             .filter(|it| it.name() != OUTPUT);
-        let partition = self.random.pick(&partitions.collect::<Vec<_>>()).clone();
+        let written = Vec::from_iter(self.sent.iter().filter_map(|it| match &it.step {
+            Step::Produce(partition, _) => Some(partition),
+            _ => None,
+        }));
+        // A partition that the transaction has written is more likely than another.
+        let partition = self
+            .random
+            .pick(&Vec::from_iter(partitions.chain(written.clone())))
+            .clone();
         if !self.sender.is_version_2 && !self.adds_all_partitions() {
-            self.send(Step::AddPartitions(vec![partition.clone()]))
+            // Some clients list the partitions that they have already added.
+            let lists_all = self.random.chance(1, 2);
+            let again = written.into_iter().filter(|_| lists_all);
+            let added = BTreeSet::from_iter(again.chain([&partition]).cloned());
+            self.send(Step::AddPartitions(Vec::from_iter(added)))
                 .await?;
         }
         let (producer, sequence) = (
@@ -254,8 +267,11 @@ impl Transactor<'_> {
             .producer(producer.id, producer.epoch, *sequence)
             .transactional(true);
         *sequence += 1;
-        let key = (partition.name() == TABLE)
-            .then(|| format!("key{}", self.transactions / 8 + self.random.index(4) as u32));
+        let key = (partition.name() == TABLE).then(|| match self.random.chance(1, 5) {
+            // No later transaction replaces this record.
+            true => name.to_owned(),
+            false => format!("key{}", self.transactions / 8 + self.random.index(4) as u32),
+        });
         let pushed = batch.push(
             self.plan.client.io.now().wall.0,
             key.as_deref().map(str::as_bytes),
@@ -294,6 +310,16 @@ impl Transactor<'_> {
         self.sent.push(late_commit);
         self.retire_requests();
         Ok(true)
+    }
+
+    /// Continues a transaction that the coordinator may have aborted meanwhile.
+    async fn end_late(&mut self, name: &str, mut writes: usize) -> Result<bool, RawError> {
+        if self.random.chance(1, 2) {
+            let produce = self.next_write(name).await?;
+            self.send(produce).await?;
+            writes += 1;
+        }
+        self.end(name, Some(writes)).await
     }
 
     /// KIP-890: a write reaches its leader just before or after the abort marker.

@@ -1,0 +1,114 @@
+//! Follows the newest metadata that any node has applied, and checks each change of it.
+
+use ottla_core::metadata::{MetadataImage, PartitionImage};
+use ottla_wire::Uuid;
+
+use super::{
+    GroundTruth, forgotten_eligible_replica, invalid_metadata, losses::topic_of, metadata_snapshot,
+};
+use crate::{event::NodeId, probes};
+
+impl GroundTruth {
+    /// `node` is the first to apply this image.
+    pub(super) fn on_newest_image(&mut self, node: NodeId, image: &MetadataImage) {
+        self.partitions
+            .retain(|(topic, _), _| image.topic_by_id(*topic).is_some());
+        for topic in image.topics() {
+            for index in 0..topic.partition_count() {
+                let Some(now) = topic.partition(index) else {
+                    continue;
+                };
+                let (key, dir) = ((topic.id, index), || format!("{}-{index}", topic.name));
+                let before = self.partitions.get(&key).map(|it| &it.1);
+                if let Some(rule) = invalid_metadata::broken_rule(image, before, now) {
+                    invalid_metadata::report(&mut self.cluster, &dir(), now, rule);
+                }
+                if before != Some(now) {
+                    self.check_change(node, image, key, now);
+                    self.note_change(image, (key, dir()), now);
+                }
+            }
+            let min_isr = forgotten_eligible_replica::min_isr(image, &topic.name);
+            self.min_isrs.insert(topic.id, min_isr);
+        }
+        if self.applied % metadata_snapshot::INTERVAL == 0
+            && let Some(detail) = metadata_snapshot::difference(image)
+        {
+            self.cluster.report(metadata_snapshot::NAME, -1, detail);
+        }
+        self.check_registrations(image);
+        self.models.on_image(image);
+        self.tiers.on_image(image);
+        self.had_elr = image.elr_enabled();
+        self.broker_epochs = image.brokers().map(|it| (it.id, it.epoch)).collect();
+    }
+
+    fn check_change(
+        &mut self,
+        node: NodeId,
+        image: &MetadataImage,
+        key: (Uuid, i32),
+        now: &PartitionImage,
+    ) {
+        let Some((dir, before)) = self.partitions.get(&key) else {
+            return;
+        };
+        let (cluster, topic) = (&mut self.cluster, topic_of(dir));
+        let leader = cluster.server(now.leader);
+        emit_events(leader.map_or(node, |it| it.node.id()), before, now);
+        let knows_requests = cluster.scenario.applications.is_empty();
+        if let Some(rule) = self
+            .reassignments
+            .broken_rule(dir, (before, now), knows_requests)
+        {
+            invalid_metadata::report(cluster, dir, now, rule);
+        }
+        // A change of `min.insync.replicas` clears the ELR (KIP-966).
+        let min_isr = forgotten_eligible_replica::min_isr(image, topic);
+        if !cluster.losses.is_destroyed(dir)
+            && self.had_elr
+            && self.min_isrs.get(&key.0) == Some(&min_isr)
+            && let Some(id) =
+                forgotten_eligible_replica::find(image, topic, &self.broker_epochs, (before, now))
+        {
+            let detail = forgotten_eligible_replica::describe(id, dir, now);
+            cluster.report(forgotten_eligible_replica::NAME, id, detail);
+        }
+    }
+
+    fn note_change(
+        &mut self,
+        image: &MetadataImage,
+        (key, dir): ((Uuid, i32), String),
+        now: &PartitionImage,
+    ) {
+        self.changed_partitions.insert(key);
+        self.note_election(image, key, now);
+        let policy = image
+            .topic_configs(topic_of(&dir))
+            .get("cleanup.policy")
+            .map(|it| &**it);
+        let mut policies = policy
+            .into_iter()
+            .chain(self.cluster.scenario.broker_values("log.cleanup.policy"));
+        self.logs.entry(key).or_default().is_compacted = policies.any(|it| it.contains("compact"));
+        self.partitions.insert(key, (dir, now.clone()));
+    }
+}
+
+/// Reports the `metadata:` events of a partition's change, on its leader if it has one.
+fn emit_events(node: NodeId, before: &PartitionImage, now: &PartitionImage) {
+    let is_reassigning = !now.adding_replicas.is_empty() || !now.removing_replicas.is_empty();
+    let events = [
+        (
+            "leader-changed",
+            now.leader != before.leader && now.leader >= 0,
+        ),
+        ("leaderless", now.leader != before.leader && now.leader < 0),
+        ("reassigning", is_reassigning),
+        ("eligible-replica", !now.eligible_leader_replicas.is_empty()),
+    ];
+    for (name, _) in events.into_iter().filter(|(_, occurs)| *occurs) {
+        probes::emit(node, "metadata", name);
+    }
+}
