@@ -2,12 +2,15 @@
 //!
 //! A checkpoint lists a partition from shortly after its creation until just before its deletion.
 //! If no log directory has a listed partition at startup, the replica is offline, and keeps its
-//! checkpoint entry until the directory is back or [`LossConsent`] allows an empty one.
+//! checkpoint entry until the directory is back or [`LossConsent`] allows an empty one. The same
+//! holds if its records are in a stray directory, because the node once ran on earlier metadata.
 //!
 //! [`LossConsent`]: ottla_core::partition::LossConsent
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
+    path::{Path, PathBuf},
     sync::{
         Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -20,12 +23,14 @@ use ottla_core::{
     replica::leaderless::Leaderless,
 };
 use ottla_io::Io;
+use ottla_wire::Uuid;
 
 use super::{
     PartitionHandle, Shared, Storage,
     checkpoints::{CheckpointFiles, Checkpoints},
     hosted_partition::{HostedPartition, StoredTopicId},
-    partition_dirs::METADATA_TOPIC,
+    partition_dirs::{self, METADATA_TOPIC},
+    recovery,
 };
 
 #[derive(Debug, Default)]
@@ -34,11 +39,30 @@ pub(super) struct MissingReplicas {
     replicas: Mutex<BTreeMap<TopicPartition, Vec<(usize, u64)>>>,
     /// Whether any replica had lost records at startup.
     has_found_loss: AtomicBool,
+    /// The stray directories at startup, by the stem of their names.
+    strays: Mutex<BTreeMap<String, Vec<PathBuf>>>,
 }
 
 impl MissingReplicas {
     fn replicas(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, Vec<(usize, u64)>>> {
         self.replicas.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn strays(&self) -> MutexGuard<'_, BTreeMap<String, Vec<PathBuf>>> {
+        self.strays.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn note_if_stray(&self, root: &Path, name: &str) {
+        if let Some(stem) = partition_dirs::stem_of_stray(name) {
+            self.strays()
+                .entry(stem.to_owned())
+                .or_default()
+                .push(root.join(name));
+        }
+    }
+
+    pub(super) fn ignore_strays(&self, name: &TopicPartition) {
+        self.strays().remove(&partition_dirs::stray_stem(name));
     }
 
     pub(super) fn has(&self, name: &TopicPartition) -> bool {
@@ -98,6 +122,29 @@ impl<I: Io> Shared<I> {
             );
             self.mark_missing(hosted.name.clone(), None);
         }
+    }
+
+    /// Marks a replica that has no directory as missing, if a stray one has records of its topic.
+    pub(super) async fn check_strays(
+        &self,
+        name: &TopicPartition,
+        topic_id: Uuid,
+    ) -> io::Result<()> {
+        let stem = partition_dirs::stray_stem(name);
+        let dirs = self.missing.strays().get(&stem).cloned();
+        let dirs = dirs.filter(|_| *name.topic != *METADATA_TOPIC);
+        for dir in dirs.unwrap_or_default() {
+            if recovery::identity_in(&self.io, &dir).await == StoredTopicId::Topic(topic_id)
+                && recovery::was_used(&self.io, &dir).await?
+            {
+                tracing::error!(
+                    partition = %name, dir = %dir.display(),
+                    "the partition's records are in a stray directory; the replica is offline until it can fetch them from a leader, or you stop the node and give that directory the partition's name"
+                );
+                self.mark_missing(name.clone(), None);
+            }
+        }
+        Ok(())
     }
 
     fn mark_missing(&self, name: TopicPartition, hold: Option<(usize, u64)>) {

@@ -276,8 +276,9 @@ impl<I: Io> Storage<I> {
         config: impl Into<PartitionConfig> + Send,
         leader_epoch: i32,
     ) -> Result<PartitionHandle<I>, CreateError> {
+        // The caller asks for an empty partition.
+        self.shared.missing.ignore_strays(&name);
         if self.shared.missing.has(&name) {
-            // The caller asks for an empty partition.
             self.shared.forget_offline(&name);
         }
         let leadership = Leadership::alone(leader_epoch);
@@ -297,19 +298,25 @@ impl<I: Io> Storage<I> {
         if self.shared.closed.load(Ordering::Acquire) {
             return Err(CreateError::Closed);
         }
+        let failed = |source| CreateError::Io {
+            path: PathBuf::from(name.to_string()),
+            source,
+        };
+        let is_follower = matches!(leadership, Leadership::Elsewhere { .. });
+        if !is_follower && self.get(&name).is_none() && !self.is_replica_offline(&name) {
+            Box::pin(self.shared.check_strays(&name, topic_id))
+                .await
+                .map_err(failed)?;
+        }
         let is_missing = self.shared.missing.has(&name);
         if is_missing {
-            let is_follower = matches!(leadership, Leadership::Elsewhere { .. });
             if !config.consent.allows_empty_replica(is_follower) {
                 return Err(CreateError::Lost { name });
             }
             self.shared.release_missing(&name);
         } else if self.is_replica_offline(&name) {
             let resolved = Box::pin(self.shared.resolve_duplicate(&name, topic_id)).await;
-            resolved.map_err(|source| CreateError::Io {
-                path: PathBuf::from(name.to_string()),
-                source,
-            })?;
+            resolved.map_err(failed)?;
         }
         let handle = match self.get(&name) {
             Some(handle) if handle.hosted.is_of(topic_id) => {

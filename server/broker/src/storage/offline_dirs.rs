@@ -115,7 +115,7 @@ impl<I: Io> Shared<I> {
                 [StoredTopicId::Topic(topic_id), StoredTopicId::Unreadable].contains(&identity);
             // A failed disk may hold a partly created replica that was then created on another
             // disk.
-            if is_own && (remaining == 1 || recovery::was_used(&location).await?) {
+            if is_own && (remaining == 1 || recovery::was_used(&self.io, &location.dir).await?) {
                 matching.push((index, log_state));
             } else {
                 self.rename_as_stray_in(index, name).await?;

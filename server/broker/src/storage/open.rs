@@ -285,7 +285,7 @@ impl<I: Io> Shared<I> {
                 }
                 seen.extend(partition_dirs::owner(&entry.name));
                 match partition_dirs::parse(&entry.name) {
-                    DirKind::Other => {}
+                    DirKind::Other => self.missing.note_if_stray(&directory.path, &entry.name),
                     DirKind::Deleted => {
                         let dir = directory.path.join(&entry.name);
                         self.remove_after(Duration::ZERO, dir);

@@ -61,6 +61,17 @@ pub(super) fn owner(name: &str) -> Option<TopicPartition> {
     partition(renamed.unwrap_or(name))
 }
 
+/// The [stem](stray_stem) of a directory's name, if it is a stray one.
+pub(super) fn stem_of_stray(name: &str) -> Option<&str> {
+    strip_id_suffix(name, STRAY)
+}
+
+/// What remains of a partition's name in its stray directories.
+pub(super) fn stray_stem(name: &TopicPartition) -> String {
+    let stray = renamed(&name.to_string(), Uuid::ZERO, STRAY);
+    stem_of_stray(&stray).unwrap_or_default().to_owned()
+}
+
 fn partition(name: &str) -> Option<TopicPartition> {
     let (topic, partition) = name.rsplit_once('-')?;
     let number = partition.parse::<i32>().ok()?;

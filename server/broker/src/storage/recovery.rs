@@ -86,8 +86,12 @@ pub(super) async fn read_identity<I: Io>(io: &I, path: &Path) -> io::Result<Byte
 
 /// Reads the topic id from `partition.metadata`.
 pub(super) async fn identity<I: Io>(location: &LogLocation<I>) -> StoredTopicId {
-    let path = location.path(FileName::PartitionMetadata);
-    let contents = match read_identity(&location.io, &path).await {
+    identity_in(&location.io, &location.dir).await
+}
+
+pub(super) async fn identity_in<I: Io>(io: &I, dir: &Path) -> StoredTopicId {
+    let path = dir.join(FileName::PartitionMetadata.to_string());
+    let contents = match read_identity(io, &path).await {
         Ok(contents) if contents.is_empty() => return StoredTopicId::Missing,
         Ok(contents) => contents,
         Err(error) if error.kind() == ErrorKind::NotFound => return StoredTopicId::Missing,
@@ -100,8 +104,8 @@ pub(super) async fn identity<I: Io>(location: &LogLocation<I>) -> StoredTopicId 
 }
 
 /// Whether a partition directory has, or ever had, a record.
-pub(super) async fn was_used<I: Io>(location: &LogLocation<I>) -> io::Result<bool> {
-    let files = location.io.disk().list(&location.dir).await?;
+pub(super) async fn was_used<I: Io>(io: &I, dir: &Path) -> io::Result<bool> {
+    let files = io.disk().list(dir).await?;
     let mut files = files.iter();
     Ok(files.any(|file| match FileName::parse(&file.name) {
         Some((FileName::Log(base), None)) => base > 0 || file.len > 0,

@@ -627,3 +627,45 @@ fn new_partitions_avoid_cordoned_directories_unless_all_are_cordoned() {
         }
     });
 }
+
+#[test]
+fn replica_whose_records_are_in_a_stray_directory_does_not_lead_until_they_are_back() {
+    run(|io, dir| async move {
+        let open = async |topic| {
+            let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
+            let (config, role) = (PartitionConfig::default(), Leadership::alone(0));
+            let opened = storage.open_replica(name(), topic, config, role).await;
+            (storage, opened)
+        };
+        // The stray directory of another topic with this name does not count.
+        for (topic, value) in [(Uuid::from_parts(8, 8), "other"), (TOPIC, "a")] {
+            let (storage, opened) = open(topic).await;
+            append(&opened.unwrap(), value).await;
+            assert!(storage.rename_as_stray(&name()).await.unwrap());
+            storage.shutdown().await;
+        }
+        for _ in 0..2 {
+            let (storage, opened) = open(TOPIC).await;
+            assert!(matches!(opened, Err(CreateError::Lost { .. })));
+            assert!(storage.loss_alerts().contains_key(&name()));
+            storage.shutdown().await;
+        }
+        let data = dir.join("data");
+        for entry in io.disk().list(&data).await.unwrap() {
+            let path = data.join(&entry.name);
+            if entry.is_dir
+                && recovery::identity_in(&io, &path).await == StoredTopicId::Topic(TOPIC)
+            {
+                io.disk()
+                    .rename(&path, &data.join("orders-0"))
+                    .await
+                    .unwrap();
+            }
+        }
+        let (_storage, opened) = open(TOPIC).await;
+        assert_eq!(
+            values(&opened.unwrap(), Isolation::ReadUncommitted).await,
+            ["a"]
+        );
+    });
+}
