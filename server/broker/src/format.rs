@@ -3,16 +3,14 @@
 
 use std::{io::ErrorKind, path::PathBuf};
 
-use ottla_core::{
-    log::checkpoint::{self, MetaProperties},
-    quorum::device::DEVICE_FILE,
-};
+use ottla_core::log::checkpoint::{self, MetaProperties};
 use ottla_io::{Disk, Io};
 
+#[doc(hidden)]
+pub use crate::restored::mark_restored;
 use crate::{
     broker::StartError,
     metadata::{BootstrapSettings, InitialVoters, format_directory},
-    quorum::{CommitPoint, METADATA_PARTITION_DIR, QUORUM_STATE, QuorumState},
     settings::BrokerSettings,
     storage::{self, OpenError, StorageSettings},
 };
@@ -40,45 +38,6 @@ pub enum FormatError {
     /// A directory belongs to another cluster or node, or cannot be written.
     #[error(transparent)]
     Start(#[from] StartError),
-}
-
-/// Records whether a stopped node's logs may lack records that the node has acknowledged.
-///
-/// # Errors
-/// `NotFound` if the node has no metadata log, and `WouldBlock` if it is running.
-#[doc(hidden)]
-pub async fn mark_restored<I: Io>(
-    io: &I,
-    settings: &BrokerSettings,
-    is_restored: bool,
-) -> std::io::Result<()> {
-    let (disk, root) = (io.disk(), &settings.metadata.metadata_log_dir);
-    let dir = root.join(METADATA_PARTITION_DIR);
-    disk.metadata(&dir).await?;
-    let _lock = disk.lock(&root.join(storage::LOCK)).await?;
-    let path = dir.join(QUORUM_STATE);
-    let mut point = CommitPoint::default();
-    if is_restored {
-        point = CommitPoint::read(disk, &dir).await;
-        point.is_copy = true;
-        // Tiered storage recognises a copied cluster by the identity of these files.
-        let identity = root.join(ottla_core::log::remote::changes::IDENTITY_FILE);
-        storage::remove_if_exists(io, &identity).await?;
-        let bootstrap = root.join(crate::metadata::BOOTSTRAP);
-        if let Ok(contents) = disk.read(&bootstrap).await {
-            disk.replace(&bootstrap, contents).await?;
-        }
-        // One directory without its marker makes the broker's restart unclean.
-        storage::remove_if_exists(io, &root.join(storage::CLEAN_SHUTDOWN)).await?;
-        disk.sync_dir(root).await?;
-    } else if let Some(state) = QuorumState::read(disk, &path).await? {
-        state.with_complete_log().write(disk, &path).await?;
-    }
-    point.write(disk, &dir).await?;
-    // The mark stands on whichever device the node starts next. This comes last, so that a node
-    // that crashes while it marks itself does so again.
-    storage::remove_if_exists(io, &root.join(DEVICE_FILE)).await?;
-    disk.sync_dir(root).await
 }
 
 /// Reads the identity of each log directory, including the metadata log directory.

@@ -28,14 +28,14 @@ use crate::{
     broker_lifecycle::BrokerLifecycle,
     clock_file::ClockFile,
     coordinator::{Groups, ShareStates, Transactions},
-    device_file, dispatch,
+    dispatch,
     metadata::{self, Metadata, MetadataSettings},
     metrics::{
         ClientMetrics, Metrics, OpenTransactions, Scraper, cleaner::Cleaner, cluster,
         groups::GroupMetrics, partitions, recorder, remote,
     },
     net::Network,
-    replication,
+    replication, restored,
     security::{Listeners, Quotas},
     settings::BrokerSettings,
     share::Shares,
@@ -322,11 +322,14 @@ async fn open_storage<I: Io>(
     io: &I,
     settings: &BrokerSettings,
 ) -> Result<(Storage<I>, Option<ClockFile<I>>), StartError> {
-    device_file::check(io, settings).await?;
+    restored::check_device(io, settings).await?;
     let clock = ClockFile::open(io, &settings.metadata).await;
     let storage = Storage::open(io.clone(), settings.storage.clone()).await;
     let storage = storage.map_err(|error| explain(error, &settings.metadata))?;
-    device_file::write(io, settings).await;
+    // The node must start on a full disk, to free space.
+    if let Err(error) = restored::record_device(io, settings).await {
+        tracing::warn!(%error, "cannot record the device of the metadata log");
+    }
     if let Some(clock) = &clock {
         clock.write().await;
     }

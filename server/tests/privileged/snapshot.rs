@@ -39,4 +39,7 @@ pub(crate) fn copied_device_counts_as_restored_once_unless_it_is_marked_current(
     mark.args(["storage", "mark", "current", "-c"]).arg(&config);
     assert!(mark.output().unwrap().status.success());
     assert!(!starts_as_restored(&disk));
+    assert!(mark.output().unwrap().status.success());
+    disk.replace_with_copy("copied-after-the-mark");
+    assert!(starts_as_restored(&disk));
 }

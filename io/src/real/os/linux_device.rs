@@ -3,7 +3,10 @@
 
 use std::{collections::BTreeSet, fs, io::Result, os::unix::fs::MetadataExt, path::Path};
 
-use rustix::fs::{major, minor, statfs, statvfs};
+use rustix::{
+    fs::{major, minor, statfs},
+    ioctl::{Opcode, Updater, ioctl, opcode},
+};
 
 /// The names of NVMe, SCSI, virtio, RBD, device mapper and loop devices.
 const ATTRIBUTES: [&str; 6] = [
@@ -15,17 +18,41 @@ const ATTRIBUTES: [&str; 6] = [
     "loop/backing_file",
 ];
 
-/// Btrfs and ZFS have no single device, but give each subvolume or dataset its own id.
-const SUBVOLUME_FILE_SYSTEMS: [i64; 2] = [0x9123_683E, 0x2FC1_2FC1];
+const BTRFS: i128 = 0x9123_683E;
+/// The inode number of a subvolume's root.
+const BTRFS_ROOT_INODE: u64 = 256;
+/// `BTRFS_IOC_FS_INFO` and `BTRFS_IOC_INO_LOOKUP` (`linux/btrfs.h`). Any user may call them.
+const BTRFS_FS_INFO: Opcode = opcode::read::<[u8; 1024]>(0x94, 31);
+const BTRFS_INO_LOOKUP: Opcode = opcode::read_write::<[u64; 512]>(0x94, 18);
 
 pub(super) fn describe(path: &Path) -> Result<String> {
-    let kind = i128::from(statfs(path)?.f_type);
-    if SUBVOLUME_FILE_SYSTEMS.map(i128::from).contains(&kind) {
-        return Ok(format!("fsid={:x}\n", statvfs(path)?.f_fsid));
+    if i128::from(statfs(path)?.f_type) == BTRFS {
+        return describe_btrfs(&fs::File::open(path)?);
     }
     let number = fs::metadata(path)?.dev();
     let device = format!("/sys/dev/block/{}:{}", major(number), minor(number));
     Ok(lines(Path::new(&device)).into_iter().collect())
+}
+
+/// Btrfs gives its files no real device number, and each of its snapshots is a subvolume.
+fn describe_btrfs(dir: &fs::File) -> Result<String> {
+    let (mut info, mut lookup) = ([0_u8; 1024], [0_u64; 512]);
+    lookup[1] = BTRFS_ROOT_INODE;
+    // SAFETY: the kernel reads and writes a structure of integers that has the size of `info`.
+    unsafe { ioctl(dir, Updater::<BTRFS_FS_INFO, _>::new(&mut info)) }?;
+    // SAFETY: the same holds for `lookup`.
+    unsafe { ioctl(dir, Updater::<BTRFS_INO_LOOKUP, _>::new(&mut lookup)) }?;
+    let groups = [16..20, 20..22, 22..24, 24..26, 26..32];
+    let uuid = groups.map(|at| String::from_iter(info[at].iter().map(|it| format!("{it:02x}"))));
+    let devices = format!("/sys/fs/btrfs/{}/devices", uuid.join("-"));
+    let mut found = lines_of_all(Path::new(&devices));
+    found.insert(format!("subvolume={}\n", lookup[0]));
+    Ok(found.into_iter().collect())
+}
+
+fn lines_of_all(devices: &Path) -> BTreeSet<String> {
+    let entries = fs::read_dir(devices).into_iter().flatten().flatten();
+    entries.flat_map(|it| lines(&it.path())).collect()
 }
 
 /// The attributes of a device, and of those that it is built from.
@@ -38,8 +65,7 @@ fn lines(device: &Path) -> BTreeSet<String> {
         let value = value.trim_ascii();
         (!value.is_empty()).then(|| format!("{name}={}\n", value.escape_ascii()))
     });
-    let parts = fs::read_dir(device.join("slaves")).into_iter().flatten();
-    let parts = parts.flatten().flat_map(|part| lines(&part.path()));
+    let parts = lines_of_all(&device.join("slaves")).into_iter();
     own.chain(parts.map(|line| format!("slaves/{line}")))
         .collect()
 }
