@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{process::Failure, sim};
 
-/// The environment variable that holds the number of the active mutant.
+/// The environment variable that holds the numbers of the active mutants, separated by commas.
 pub(super) const VARIABLE: &str = "OTTLA_MUTANT";
 
 /// The switch module that is appended to each mutated crate.
@@ -41,9 +41,13 @@ const SWITCH: &str = r#"
 pub mod __mutant {
     extern crate std;
     pub fn is(number: usize) -> bool {
-        static ALIVE: std::sync::OnceLock<Option<usize>> = std::sync::OnceLock::new();
-        let alive = || std::env::var("OTTLA_MUTANT").ok()?.parse().ok();
-        *ALIVE.get_or_init(alive) == Some(number)
+        static ACTIVE: std::sync::OnceLock<std::vec::Vec<usize>> = std::sync::OnceLock::new();
+        let read = || {
+            let list = std::env::var("OTTLA_MUTANT").unwrap_or_default();
+            list.split(',').filter_map(|it| it.parse().ok()).collect()
+        };
+        let active = ACTIVE.get_or_init(read);
+        !active.is_empty() && active.contains(&number)
     }
 }
 "#;

@@ -19,6 +19,7 @@ mod invariant_aliases;
 mod mechanical;
 mod random_only;
 mod runner;
+mod shared_seeds;
 mod table;
 mod tree;
 mod unit_test;
@@ -163,6 +164,9 @@ fn try_all(all: &[Mutant], mut mutants: Vec<Mutant>, options: &Options) -> Resul
     };
     if options.build_only {
         return Ok(());
+    }
+    if options.fuzz.random_only.is_none() {
+        shared_seeds::update_hints(&tree, &mut mutants, &built, &options.fuzz)?;
     }
     let (mut uncaught, mut done) = (Vec::new(), 0);
     let mut record = |mutant: &Mutant, verdict: Verdict| {

@@ -300,7 +300,7 @@ fn fails_without_mutant(
     Ok(first_failure(&output_of(&mut fuzzing)?).is_some())
 }
 
-fn fuzz_command(
+pub(super) fn fuzz_command(
     tree: &Tree,
     simulator: &Executable,
     mutant: &Mutant,
@@ -441,7 +441,7 @@ fn shrink(
 
 /// Returns the simulator's standard output. A failed run is expected, but a usage error (status 2)
 /// is a bug in this command.
-fn output_of(command: &mut Command) -> Result<String, Failure> {
+pub(super) fn output_of(command: &mut Command) -> Result<String, Failure> {
     let output = command
         .stderr(Stdio::piped())
         .output()
@@ -475,7 +475,7 @@ fn invariants(text: &str) -> Vec<String> {
 
 /// Returns the lowest failed seed and its invariants. Seeds run concurrently, so a higher one may
 /// be reported first.
-fn first_failure(text: &str) -> Option<(u64, Vec<String>)> {
+pub(super) fn first_failure(text: &str) -> Option<(u64, Vec<String>)> {
     let mut failures: BTreeMap<u64, String> = BTreeMap::new();
     let mut current = None;
     for line in text.lines() {
