@@ -63,10 +63,14 @@ impl GroundTruth {
         {
             invalid_metadata::report(cluster, dir, now, rule);
         }
-        // A change of `min.insync.replicas` clears the ELR (KIP-966).
+        // Setting `min.insync.replicas` clears the ELR, even if the value stays (KIP-966).
+        let is_cleared = self.min_isr_requests.contains(topic)
+            && now.eligible_leader_replicas.is_empty()
+            && (&now.isr, &now.replicas) == (&before.isr, &before.replicas);
         let min_isr = forgotten_eligible_replica::min_isr(image, topic);
         if !cluster.losses.is_destroyed(dir)
             && self.had_elr
+            && !is_cleared
             && self.min_isrs.get(&key.0) == Some(&min_isr)
             && let Some(id) =
                 forgotten_eligible_replica::find(image, topic, &self.broker_epochs, (before, now))

@@ -179,6 +179,8 @@ pub(crate) struct GroundTruth {
     had_elr: bool,
     /// Each topic's `min.insync.replicas` in the previous image.
     min_isrs: BTreeMap<Uuid, Option<usize>>,
+    /// The topics for which a client has sent a change of that setting.
+    pub(crate) min_isr_requests: BTreeSet<String>,
     registered_clones: BTreeSet<IpAddr>,
     commits: incomplete_replica::Commits,
     votes: minority_leader::Votes,
@@ -241,6 +243,7 @@ impl GroundTruth {
             groups: GroupLedger::default(),
             reassignments: reassignments::Reassignments::default(),
             min_isrs: BTreeMap::new(),
+            min_isr_requests: BTreeSet::new(),
             applied: -1,
             controller: (-1, -1),
             may_miss_metadata: false,

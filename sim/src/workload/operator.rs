@@ -58,6 +58,7 @@ async fn raise_min_isr(
     };
     let resource = ConfigResource::topic(topic.name.as_str());
     let raised = ConfigAlteration::set(MIN_ISR, all.as_str());
+    ground_truth::with(|it| it.min_isr_requests.insert(topic.name.clone()));
     drop(admin.alter_configs(&resource, &[raised], false).await);
     client.io.sleep(random.micros(0..=2_000_000)).await;
     drop(admin.alter_configs(&resource, &[original], false).await);

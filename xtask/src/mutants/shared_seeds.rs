@@ -36,12 +36,9 @@ pub(super) fn update_hints(
         command
             .env(VARIABLE, numbers)
             .args(["--jobs", &fuzz.concurrency().to_string()]);
-        let failed = first_failure(&output_of(&mut command)?).map(|it| it.0);
-        if let ([_], Some(seed)) = (active, failed.filter(|it| Some(*it) != first.first_seed)) {
-            println!("{}: first_seed = {seed}", first.name);
-        }
-        Ok(failed)
+        Ok(first_failure(&output_of(&mut command)?).map(|it| it.0))
     };
+    let run: &Run<'_> = &run;
     let (mut hints, mut pending) = (Vec::new(), [Vec::new(), Vec::new()]);
     for (at, mutant) in mutants.iter().enumerate() {
         let has_trigger =
@@ -61,9 +58,10 @@ pub(super) fn update_hints(
     }
     for group in pending.into_iter().filter(|it| it.len() > 1) {
         let budget = |at: usize| fuzz.seeds.unwrap_or(mutants[at].seeds);
-        hints.extend(search(group, &budget, &run)?);
+        hints.extend(search(group, &budget, run)?);
     }
     for (at, seed) in hints {
+        println!("{}: first_seed = {seed}", mutants[at].name);
         mutants[at].first_seed = Some(seed);
     }
     Ok(())
