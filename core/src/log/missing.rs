@@ -19,6 +19,7 @@ use alloc::{
 };
 
 use bytes::{Buf as _, BufMut as _};
+use ottla_wire::Uuid;
 
 use super::{
     Effect, FileName, FileSuffix, Listed, Log,
@@ -29,6 +30,14 @@ const VERSION: u8 = 1;
 const GAP_BYTES: usize = 17;
 /// The end of the gap that marks a copy which may have missed a tombstone.
 const SUSPECT_END: i64 = i64::MAX;
+
+/// Whether the records in a stray directory keep an empty replica of the same name from leading.
+/// Only a readable topic id can show that they are another topic's.
+#[doc(hidden)]
+#[must_use]
+pub fn stray_may_belong_to(topic: Uuid, stored: Option<Uuid>) -> bool {
+    stored.is_none_or(|it| it == topic)
+}
 
 /// The offsets `from..to`, whose records the log has lost.
 #[doc(hidden)]

@@ -19,6 +19,7 @@ use std::{
 
 use ottla_core::{
     controller::{LogReport, LogReports},
+    log::missing::stray_may_belong_to,
     partition::{LossAlert, Partition, TopicPartition},
     replica::leaderless::Leaderless,
 };
@@ -124,7 +125,7 @@ impl<I: Io> Shared<I> {
         }
     }
 
-    /// Marks a replica that has no directory as missing, if a stray one has records of its topic.
+    /// Marks a replica that has no directory as missing, if a stray one may have its records.
     pub(super) async fn check_strays(
         &self,
         name: &TopicPartition,
@@ -134,12 +135,17 @@ impl<I: Io> Shared<I> {
         let dirs = self.missing.strays().get(&stem).cloned();
         let dirs = dirs.filter(|_| *name.topic != *METADATA_TOPIC);
         for dir in dirs.unwrap_or_default() {
-            if recovery::identity_in(&self.io, &dir).await == StoredTopicId::Topic(topic_id)
-                && recovery::was_used(&self.io, &dir).await?
-            {
+            if !stray_may_belong_to(topic_id, recovery::identity_in(&self.io, &dir).await.id()) {
+                continue;
+            }
+            let has_records = match recovery::was_used(&self.io, &dir).await {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+                listed => listed?,
+            };
+            if has_records {
                 tracing::error!(
                     partition = %name, dir = %dir.display(),
-                    "the partition's records are in a stray directory; the replica is offline until it can fetch them from a leader, or you stop the node and give that directory the partition's name"
+                    "the partition's records may be in a stray directory; the replica is offline until it can fetch them from a leader. Otherwise stop the node and give that directory the partition's name, or move it away if it is an earlier topic's"
                 );
                 self.mark_missing(name.clone(), None);
             }

@@ -669,3 +669,33 @@ fn replica_whose_records_are_in_a_stray_directory_does_not_lead_until_they_are_b
         );
     });
 }
+
+#[test]
+fn stray_directory_without_a_readable_topic_id_blocks_an_empty_leader_until_it_is_removed() {
+    for (contents, is_removed) in [("", false), ("topic_id: x", false), ("", true)] {
+        run(move |io, dir| async move {
+            let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
+            let (config, role) = (PartitionConfig::default, Leadership::alone(0));
+            append(
+                &storage.create(name(), TOPIC, config(), 0).await.unwrap(),
+                "a",
+            )
+            .await;
+            assert!(storage.rename_as_stray(&name()).await.unwrap());
+            storage.shutdown().await;
+            let entries = io.disk().list(&dir.join("data")).await.unwrap();
+            let stray = entries.iter().find(|it| it.name.ends_with("-stray"));
+            let stray = dir.join("data").join(&stray.unwrap().name);
+            let file = stray.join("partition.metadata");
+            io.disk().replace(&file, contents.into()).await.unwrap();
+            let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
+            if is_removed {
+                io.disk().rename(&stray, &dir.join("away")).await.unwrap();
+            }
+            match storage.open_replica(name(), TOPIC, config(), role).await {
+                Err(CreateError::Lost { .. }) => assert!(!is_removed),
+                opened => assert!(is_removed && opened.is_ok()),
+            }
+        });
+    }
+}
