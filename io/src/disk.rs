@@ -89,7 +89,7 @@ pub trait Disk: Clone + Send + Sync + 'static {
     }
 
     /// Names the device that holds `path`, in lines of `attribute=value`. A reboot keeps the names,
-    /// and a copy of the device has others. Empty if the backend or the device has none.
+    /// and a copy of the device has others. Empty if the backend names no devices.
     fn device(&self, _path: &Path) -> impl Future<Output = Result<String>> + Send {
         async { Ok(String::new()) }
     }

@@ -79,16 +79,21 @@ async fn mark_if_changed<I: Io>(io: &I, settings: &BrokerSettings) -> io::Result
         return Ok(());
     };
     let stored = match io.disk().read(&path).await {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        read => {
-            read.map_err(|error| io::Error::new(error.kind(), format!("{DEVICE_FILE}: {error}")))?
+        Ok(stored) => Some(String::from_utf8_lossy(&stored).into_owned()),
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        Err(error) => {
+            return Err(io::Error::new(
+                error.kind(),
+                format!("{DEVICE_FILE}: {error}"),
+            ));
         }
     };
-    let stored = String::from_utf8_lossy(&stored);
-    if !device::is_same(&stored, &present) {
+    let log = path.with_file_name(METADATA_PARTITION_DIR);
+    let has_commit_point = stored.is_none() && CommitPoint::exists(io.disk(), &log).await?;
+    if device::has_changed(stored.as_deref(), &present, has_commit_point) {
         mark(io, settings, true).await?;
         tracing::warn!(
-            before = ?stored,
+            before = ?stored.unwrap_or_else(|| format!("{DEVICE_FILE} is missing")),
             now = ?present,
             "the metadata log is on another device than at the last start, so this node counts as restored from a snapshot"
         );
@@ -106,9 +111,10 @@ pub(crate) async fn record_device<I: Io>(io: &I, settings: &BrokerSettings) -> i
     Ok(())
 }
 
-/// The file's path and what it should hold, if the device has names.
+/// The file's path and what it should hold, if the platform names devices.
 async fn present<I: Io>(io: &I, settings: &BrokerSettings) -> Option<(PathBuf, String)> {
     let root = &settings.metadata.metadata_log_dir;
-    let names = io.disk().device(root).await.ok()?;
+    let names = io.disk().device(root).await;
+    let names = names.unwrap_or_else(|_| device::UNKNOWN.to_owned());
     (!names.is_empty()).then(|| (root.join(DEVICE_FILE), names))
 }

@@ -42,4 +42,14 @@ pub(crate) fn copied_device_counts_as_restored_once_unless_it_is_marked_current(
     assert!(mark.output().unwrap().status.success());
     disk.replace_with_copy("copied-after-the-mark");
     assert!(starts_as_restored(&disk));
+    let mut remove = disk.inside("rm");
+    assert!(
+        remove
+            .arg(data.join("ottla-device"))
+            .status()
+            .unwrap()
+            .success()
+    );
+    assert!(starts_as_restored(&disk));
+    assert!(!starts_as_restored(&disk));
 }

@@ -1,7 +1,13 @@
 //! Reads the names of a file system's device from sysfs. Device numbers and names such as `sda`
 //! change with a reboot, and a snapshot has the file system's UUID, so none of those is used.
 
-use std::{collections::BTreeSet, fs, io::Result, os::unix::fs::MetadataExt, path::Path};
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::{Error, Result},
+    os::{fd::AsRawFd, unix::fs::MetadataExt},
+    path::Path,
+};
 
 use rustix::{
     fs::{major, minor, statfs},
@@ -31,7 +37,28 @@ pub(super) fn describe(path: &Path) -> Result<String> {
     }
     let number = fs::metadata(path)?.dev();
     let device = format!("/sys/dev/block/{}:{}", major(number), minor(number));
-    Ok(lines(Path::new(&device)).into_iter().collect())
+    let names = match major(number) {
+        0 => describe_mount(&fs::File::open(path)?)?,
+        _ => lines(Path::new(&device))
+            .into_iter()
+            .reduce(|all, it| all + &it),
+    };
+    names.ok_or_else(|| Error::other("the device has no name"))
+}
+
+/// A file system without a block device is named by its source: a ZFS dataset, or an NFS export.
+fn describe_mount(dir: &fs::File) -> Result<Option<String>> {
+    let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", dir.as_raw_fd()))?;
+    let id = info.lines().find_map(|it| it.strip_prefix("mnt_id:"));
+    let mounts = fs::read("/proc/self/mountinfo")?;
+    Ok(id.and_then(|id| source_of(&String::from_utf8_lossy(&mounts), id.trim())))
+}
+
+/// The format is in `proc_pid_mountinfo(5)`. The kernel escapes spaces and line breaks.
+fn source_of(mounts: &str, id: &str) -> Option<String> {
+    let line = mounts.lines().find(|it| it.split(' ').next() == Some(id))?;
+    let source = line.split_once(" - ")?.1.split(' ').nth(1)?;
+    Some(format!("source={source}\n"))
 }
 
 /// Btrfs gives its files no real device number, and each of its snapshots is a subvolume.
@@ -73,6 +100,16 @@ fn lines(device: &Path) -> BTreeSet<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn file_system_without_a_block_device_is_named_by_its_source() {
+        let mounts = "71 1 0:52 / /a\\040-\\040b rw shared:3 - zfs tank/kafka rw,xattr\n\
+                      7 1 0:53 / /data rw - nfs4 nas:/volumes/2 rw,vers=4.2\n";
+        assert_eq!(source_of(mounts, "71").unwrap(), "source=tank/kafka\n");
+        assert_eq!(source_of(mounts, "7").unwrap(), "source=nas:/volumes/2\n");
+        assert_eq!(source_of(mounts, "1"), None);
+        assert!(describe(Path::new("/proc")).unwrap().starts_with("source="));
+    }
 
     #[test]
     fn logical_volume_is_named_with_its_disks_and_without_kernel_names() {

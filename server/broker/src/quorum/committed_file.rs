@@ -45,6 +45,14 @@ fn decode(bytes: &[u8]) -> Option<(i64, Option<u128>)> {
 }
 
 impl CommitPoint {
+    /// Whether the partition directory `dir` has the file, valid or not.
+    pub(crate) async fn exists<D: Disk>(disk: &D, dir: &Path) -> io::Result<bool> {
+        match disk.metadata(&dir.join(FILE_NAME)).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            found => found.map(|_| true),
+        }
+    }
+
     /// Reads the file in the partition directory `dir`. The default stands for an invalid one.
     pub(crate) async fn read<D: Disk>(disk: &D, dir: &Path) -> Self {
         let path = dir.join(FILE_NAME);
