@@ -173,8 +173,6 @@ struct State {
     /// The number of recovery truncations recorded so far.
     truncations: u32,
     is_formatted: bool,
-    /// Whether `ottla storage mark current` precedes the next start.
-    marks_current: bool,
     /// Whether another machine has had this node's id. One of the two may then exit.
     has_copy: bool,
     /// The flight recording before the last power loss, which tears most of it.
@@ -347,12 +345,6 @@ impl Server {
         );
     }
 
-    /// Marks the metadata log as current, and starts the server.
-    pub(crate) fn start_as_current(&self) {
-        self.with(|state| state.marks_current = true);
-        self.start();
-    }
-
     async fn start_broker(
         &self,
         io: SimIo,
@@ -373,10 +365,6 @@ impl Server {
             let formatted = format::format(&io, &settings, "simulated", format_options, true).await;
             formatted.map_err(|error| error.to_string())?;
             self.with(|state| state.is_formatted = true);
-        }
-        if self.with(|state| std::mem::take(&mut state.marks_current)) {
-            let marked = format::mark_restored(&io, &settings, false).await;
-            marked.map_err(|error| error.to_string())?;
         }
         let started = Broker::start(io, settings).await;
         started.map_err(|error| error.to_string())

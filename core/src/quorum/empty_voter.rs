@@ -34,9 +34,24 @@ impl EmptyVoter {
 }
 
 impl Election {
+    /// Whether this controller must send a pre-vote to a peer in `epoch` that has no leader. It may
+    /// be a voter that has lost the voter set with its log, and that peer may be waiting for it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn must_report_log(&self, epoch: i32) -> bool {
+        self.voters.is_empty() && epoch > 0
+    }
+
     /// Records a candidate's log end, if this node is an empty voter.
     pub(super) fn record_candidate_log(&mut self, candidate: ReplicaKey, log: LogEnd) {
-        let is_voter = self.voters.iter().any(|voter| voter.id == candidate.id);
+        // An empty log in another directory says nothing about the voter's own, which may return.
+        let is_own = |voter: &ReplicaKey| {
+            *voter == candidate || voter.directory_id.is_zero() || log != LogEnd::default()
+        };
+        let is_voter = self
+            .voters
+            .iter()
+            .any(|it| it.id == candidate.id && is_own(it));
         if !self.state.is_newcomer || !is_voter {
             return;
         }

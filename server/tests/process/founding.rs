@@ -464,6 +464,20 @@ fn untrusted_voter_on_an_unmarked_snapshot_waits_for_the_complete_one() {
 }
 
 #[test]
+fn untrusted_dynamic_quorum_restarts_although_one_voter_has_lost_its_log() {
+    let hosts = Hosts::new();
+    drop(hosts.grown());
+    let servers = [1, 2, 3].map(|host| format!("127.0.0.{host}:{}", hosts.ports.controllers));
+    let servers = format!("controller.quorum.bootstrap.servers={}", servers.join(","));
+    let settings = [&servers, "ottla.metadata.log.trusted=false"];
+    (1..=3).for_each(|host| hosts.configure(host, BOTH, &settings));
+    fs::remove_dir_all(hosts.data(3).join(METADATA)).unwrap();
+    let _nodes = [1, 2, 3].map(|host| hosts.start(host));
+    hosts.wait_until_healthy(3);
+    hosts.ask(3, "topic describe orders");
+}
+
+#[test]
 fn voter_stays_out_if_its_copy_started_while_it_was_down() {
     let hosts = Hosts::new();
     let [_first, _second, third] = hosts.grown();

@@ -86,3 +86,27 @@ fn longest_log_wins_when_all_other_voters_are_empty_and_reachable() {
         assert!(world.committed.starts_with(&log), "seed {seed}");
     }
 }
+
+#[test]
+fn restored_voter_counts_an_empty_log_only_in_the_voters_own_directory() {
+    let on = |id, disk| ReplicaKey {
+        id,
+        directory_id: Uuid::from_parts(1, disk),
+    };
+    let log = LogEnd {
+        epoch: 2,
+        offset: 9,
+    };
+    for (lost, expected) in [(on(3, 3), true), (on(3, 4), false)] {
+        let (now, voters) = (Instant(0), [on(1, 1), on(2, 2), on(3, 3)]);
+        let state = ElectionState {
+            is_newcomer: true,
+            ..ElectionState::default()
+        };
+        let mut election =
+            Election::new(now, voters[0], voters.into(), state, TIMING, Seed([7, 7]));
+        election.record_candidate_log(voters[1], log);
+        election.record_candidate_log(lost, LogEnd::default());
+        assert_eq!(election.covers_lost_records(log), expected);
+    }
+}

@@ -7,7 +7,7 @@ use ottla_core::{limits::LEADER_DISCOVERY_BACKOFF, partition::ReplicaFetch, quor
 use ottla_io::Io;
 use ottla_wire::messages::{FetchRequest, fetch_response::LeaderIdAndEpoch};
 
-use super::{Quorum, unpersisted::NO_REPLICA};
+use super::{Quorum, duplicate::probe, unpersisted::NO_REPLICA};
 use crate::fetch_client::FetchBytes;
 
 /// Polls the controllers in turn while the leader is unknown or unreachable.
@@ -71,6 +71,20 @@ impl<I: Io> Quorum<I> {
         if let Some(hint) = self.leader_hint(&peer, me, fetch).await {
             self.check_epoch(peer.address(), &hint, log.epoch);
             self.on_hint_from(&peer, &hint).await;
+            if hint.leader_id < 0 {
+                Box::pin(self.maybe_report_log(peer.address(), hint.leader_epoch)).await;
+            }
+        }
+    }
+
+    /// Tells a controller without a leader where this node's log ends, if no election will.
+    async fn maybe_report_log(&self, address: (&str, u16), epoch: i32) {
+        let own = &self.settings().endpoint;
+        let is_needed = self.shared.local.is_controller
+            && address != (&own.host, own.port)
+            && self.state().election.must_report_log(epoch);
+        if is_needed && let Some(log) = self.durable_end() {
+            probe(self.io(), self.settings(), address, NO_REPLICA, log).await;
         }
     }
 

@@ -138,33 +138,6 @@ impl Harness {
         join(run, outage).await;
     }
 
-    /// A voter of a dynamic quorum that has lost its log knows no other voter, so it cannot return
-    /// without a leader. Voters that distrust their logs wait for it until the operator marks them.
-    pub(in crate::run) async fn give_up_lost_voter(&self) {
-        let scenario = self.scenario();
-        let has_leader = ground_truth::with(|it| it.active_controller())
-            .flatten()
-            .is_some();
-        if has_leader || !scenario.cluster.dynamic_quorum || !scenario.distrusts_metadata_logs() {
-            return;
-        }
-        let members = self.servers().iter().zip(scenario.cluster.members());
-        let voters = members.filter(|it| it.1.is_controller).map(|it| it.0);
-        let (lost, waiting): (Vec<&Server>, Vec<&Server>) = voters.partition(|server| {
-            let (disk, mut bytes) = (server.node().disk(), 0);
-            disk.visit_segments(METADATA_PARTITION_DIR, 0, |it| bytes += it.len());
-            bytes == 0
-        });
-        if lost.is_empty() {
-            return;
-        }
-        for server in waiting {
-            let _up = server.lifecycle_lock().lock().await;
-            server.kill();
-            server.start_as_current();
-        }
-    }
-
     /// Restarts the node, and lets `change` alter its disk meanwhile and describe what it did.
     async fn mishandle(
         &self,

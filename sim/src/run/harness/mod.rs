@@ -373,11 +373,7 @@ impl Harness {
     pub(super) async fn wait_until_ready(&self) -> bool {
         let clock = self.world().clock();
         let deadline = clock.now() + READY_TIMEOUT.as_nanos() as u64;
-        let mut intervenes_at = Some(clock.now().midpoint(deadline));
         while let Some(server) = self.started_servers().find(|server| !server.is_ready()) {
-            if intervenes_at.take_if(|at| clock.now() > *at).is_some() {
-                self.give_up_lost_voter().await;
-            }
             if clock.now() > deadline {
                 let failure = server.failure();
                 let is_failed = failure.is_some();
