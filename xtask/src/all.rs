@@ -135,8 +135,11 @@ fn run_steps(
 ) -> io::Result<Vec<String>> {
     fs::create_dir_all(dir)?;
     let file = dir.join("results.json");
-    let saved = serde_json::from_slice(&fs::read(&file).unwrap_or_default());
-    let mut results: BTreeMap<String, Outcome> = saved.unwrap_or_default();
+    // Another run with other steps may save its results meanwhile.
+    let load = || -> BTreeMap<String, Outcome> {
+        serde_json::from_slice(&fs::read(&file).unwrap_or_default()).unwrap_or_default()
+    };
+    let mut results = load();
     // Forget first, so that resuming this run does not count the results of the one before.
     results.retain(|name, outcome| {
         (options.resume && outcome.passed) || options.steps.iter().all(|step| step.0 != *name)
@@ -160,6 +163,7 @@ fn run_steps(
                 seconds: start.elapsed().as_secs(),
                 commit: commit.to_owned(),
             };
+            results = load();
             results.insert(name.clone(), outcome);
             fs::write(&file, serde_json::to_vec_pretty(&results)?)?;
         }
