@@ -479,10 +479,8 @@ impl GroundTruth {
     /// Checks the replicas whose offsets or size have changed.
     fn check_step(&mut self, id: i32, broker: &Broker<SimIo>, stepped: &[TopicPartition]) {
         let mut changed = Vec::from_iter(stepped.iter().filter_map(|it| broker.storage.get(it)));
-        if broker.metadata.cache.applied_offset() < self.applied {
-            for handle in &changed {
-                self.check_maximal_isr(id, handle);
-            }
+        for handle in &changed {
+            self.check_maximal_isr(id, handle);
         }
         changed.retain(|it| {
             let key = (id, (it.topic_id(), it.name().partition));

@@ -13,7 +13,7 @@ use super::{CommittedLog, GroundTruth, Handle, losses::history_of};
 use crate::comparisons;
 
 pub(super) const NAME: &str = "wrong_replica_state";
-pub(super) const PROMISE: &str = "Each replica's producers, open transactions, last stable offset and leader epochs equal a replay of the committed batches.";
+pub(super) const PROMISE: &str = "Each replica's producers, open transactions, last stable offset and leader epochs equal a replay of the committed batches. A leader's ISR equals the controller's in the same partition epoch.";
 
 const SNAPSHOT: &str = "invalid_producer_snapshot";
 const INDEX: &str = "invalid_index";
@@ -190,14 +190,27 @@ impl GroundTruth {
     }
 
     /// A leader must wait for every member of the controller's ISR, also before it learns of that.
+    /// In the same partition epoch, it counts no other replica unless it has proposed one.
     pub(super) fn check_maximal_isr(&mut self, id: i32, handle: &Handle) -> Option<()> {
         let (dir, partition) = self
             .partitions
             .get(&(handle.topic_id(), handle.name().partition))?;
-        let (_, _, counted) = handle.maximal_isr().filter(|(epoch, known, _)| {
-            (id, *epoch) == (partition.leader, partition.leader_epoch)
-                && *known <= partition.partition_epoch
-        })?;
+        let (epoch, known, counted) = handle.maximal_isr()?;
+        if known == partition.partition_epoch
+            && counted.iter().any(|it| !partition.is_in_sync(*it))
+            && !handle.has_pending_isr_change()
+        {
+            let detail = format!(
+                "the leader of {dir} counts {counted:?} as in sync, but the ISR is {:?}",
+                partition.isr
+            );
+            self.cluster.report(NAME, id, detail);
+        }
+        if (id, epoch) != (partition.leader, partition.leader_epoch)
+            || known > partition.partition_epoch
+        {
+            return None;
+        }
         comparisons::count(MAXIMAL_ISR);
         let missed = partition.isr.iter().find(|it| !counted.contains(it))?;
         let detail = format!(

@@ -3,7 +3,7 @@
 //! `min.insync.replicas`, and upgrades features. Failed requests are ignored, because the ground
 //! truth checks whatever the controller did.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use ottla_client::{
     TopicPartition,
@@ -18,6 +18,9 @@ use super::{consumer, model_reader::ModelClient, raw::RawClient};
 use crate::{ground_truth, io::SimIo, random::SimRandom, scenario::Topic};
 
 const MIN_ISR: &str = "min.insync.replicas";
+
+/// How long the operator follows the progress of a move.
+const WATCH_TIME: Duration = Duration::from_secs(1);
 
 /// Runs until `stop` is set.
 pub(crate) async fn run(
@@ -38,6 +41,10 @@ pub(crate) async fn run(
                 let topic = &topics[random.index(topics.len())];
                 raise_min_isr(&client, &admin, topic, &mut random).await;
             }
+            4 | 5 if brokers(&client) > 3 && !topics.is_empty() => {
+                let topic = &topics[random.index(topics.len())];
+                interrupt_move(&client, &admin, &topic.name, &mut random).await;
+            }
             _ => reassign(&client, &admin, &mut random).await,
         }
         client.io.sleep(random.micros(10_000..=600_000)).await;
@@ -51,7 +58,7 @@ async fn raise_min_isr(
     topic: &Topic,
     random: &mut SimRandom,
 ) {
-    let all = client.bootstrap.split(',').count().to_string();
+    let all = brokers(client).to_string();
     let original = match topic.config.get(MIN_ISR) {
         Some(value) => ConfigAlteration::set(MIN_ISR, value.as_str()),
         None => ConfigAlteration::delete(MIN_ISR),
@@ -108,7 +115,7 @@ async fn reassign(client: &ModelClient, admin: &Admin<SimIo>, random: &mut SimRa
             topic.partitions[random.index(topic.partitions.len())].index,
         )
     };
-    let (partitions, brokers) = ([any(), any(), any()], client.bootstrap.split(',').count());
+    let (partitions, brokers) = ([any(), any(), any()], brokers(client));
     for step in 0..random.within(1..=4) {
         let cancels = step > 0 && random.chance(1, 2);
         let moves = BTreeMap::from(
@@ -116,13 +123,62 @@ async fn reassign(client: &ModelClient, admin: &Admin<SimIo>, random: &mut SimRa
                 .clone()
                 .map(|it| (it, (!cancels).then(|| random_replicas(brokers, random)))),
         );
-        for (partition, to) in moves.clone() {
-            ground_truth::with(|it| it.reassignments.on_request(partition.to_string(), to));
-        }
-        drop(admin.reassign_partitions(&moves).await);
+        submit(admin, moves).await;
         let longest = random.pick(&[20_000, 200_000, 1_000_000]);
         client.io.sleep(random.micros(0..=longest)).await;
     }
+}
+
+/// Moves partitions to two new brokers, and cancels or replaces each move that it sees half done.
+async fn interrupt_move(
+    client: &ModelClient,
+    admin: &Admin<SimIo>,
+    topic: &str,
+    random: &mut SimRandom,
+) {
+    let all = Vec::from_iter((1..).take(brokers(client)));
+    let mut adding = BTreeMap::<TopicPartition, [i32; 2]>::new();
+    let until = client.io.now().monotonic.after(WATCH_TIME);
+    while client.io.now().monotonic < until {
+        let Ok(topics) = admin.list_topics().await else {
+            return;
+        };
+        let found = topics.iter().filter(|it| *it.name == *topic);
+        let mut moves = BTreeMap::new();
+        for partition in found.flat_map(|it| &it.partitions).take(3) {
+            let name = TopicPartition::new(topic, partition.index);
+            let is_new = |id: &i32| !partition.replicas.contains(id);
+            let spare = Vec::from_iter(all.iter().copied().filter(is_new));
+            let is_in_sync = |id| partition.isr.contains(&id);
+            let to = match (adding.get(&name).copied(), &spare[..], &partition.isr[..]) {
+                (None, &[one, other, ..], &[kept, ..]) => {
+                    adding.insert(name.clone(), [one, other]);
+                    Some(vec![kept, one, other])
+                }
+                (None, _, &[one, other, ..]) => Some(vec![one, other]),
+                (Some([one, other]), ..) if is_in_sync(one) != is_in_sync(other) => random
+                    .chance(1, 3)
+                    .then(|| random_replicas(all.len(), random)),
+                _ => continue,
+            };
+            moves.insert(name, to);
+        }
+        if !moves.is_empty() {
+            submit(admin, moves).await;
+        }
+        client.io.sleep(random.micros(0..=60_000)).await;
+    }
+}
+
+async fn submit(admin: &Admin<SimIo>, moves: BTreeMap<TopicPartition, Option<Vec<i32>>>) {
+    for (partition, to) in moves.clone() {
+        ground_truth::with(|it| it.reassignments.on_request(partition.to_string(), to));
+    }
+    drop(admin.reassign_partitions(&moves).await);
+}
+
+fn brokers(client: &ModelClient) -> usize {
+    client.bootstrap.split(',').count()
 }
 
 /// Two to four brokers, which may be down.

@@ -643,6 +643,15 @@ impl<I: Io> PartitionHandle<I> {
         self.hosted.state().partition()?.maximal_isr()
     }
 
+    /// See [`Partition::has_pending_isr_change`].
+    #[doc(hidden)]
+    pub fn has_pending_isr_change(&self) -> bool {
+        let state = self.hosted.state();
+        state
+            .partition()
+            .is_some_and(Partition::has_pending_isr_change)
+    }
+
     /// The log's producer state in any role, for the simulator's checks.
     #[doc(hidden)]
     pub fn local_producers(&self) -> Option<ottla_core::log::Producers> {
