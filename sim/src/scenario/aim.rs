@@ -24,6 +24,16 @@ fn event(name: &str) -> ProtocolEvent {
     name.parse().unwrap_or_else(|error| unreachable!("{error}"))
 }
 
+/// Two thirds of all points, so that the choices of different protocols coincide.
+fn most_points(random: &mut SimRandom) -> Buggify {
+    let all = ottla_core::buggify::ALL.iter().map(|it| PointName(it.name));
+    Buggify {
+        points: all.filter(|_| random.chance(2, 3)).collect(),
+        per_10000: random.pick(&[500, 2_500]),
+        delay_max: millis(150),
+    }
+}
+
 impl Scenario {
     pub(super) fn random_focus(&self, random: &mut SimRandom) -> &'static Focus {
         random.pick(match self.is_cluster() {
@@ -55,6 +65,8 @@ impl Scenario {
         }
         if random.chance(1, 2) {
             self.buggify = Some(self.random_points(focus, random));
+        } else if self.is_cluster() && random.chance(1, 4) {
+            self.buggify = Some(most_points(random));
         }
     }
 
