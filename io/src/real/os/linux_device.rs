@@ -57,8 +57,13 @@ fn describe_mount(dir: &fs::File) -> Result<Option<String>> {
 /// The format is in `proc_pid_mountinfo(5)`. The kernel escapes spaces and line breaks.
 fn source_of(mounts: &str, id: &str) -> Option<String> {
     let line = mounts.lines().find(|it| it.split(' ').next() == Some(id))?;
-    let source = line.split_once(" - ")?.1.split(' ').nth(1)?;
-    Some(format!("source={source}\n"))
+    let (_kind, rest) = line.split_once(" - ")?.1.split_once(' ')?;
+    let (source, options) = rest.split_once(' ')?;
+    // Containers of one image differ only in the upper layer of their overlays.
+    let upper = options
+        .split(',')
+        .find_map(|it| it.strip_prefix("upperdir="));
+    Some(format!("source={}\n", upper.unwrap_or(source)))
 }
 
 /// Btrfs gives its files no real device number, and each of its snapshots is a subvolume.
@@ -108,6 +113,8 @@ mod tests {
         assert_eq!(source_of(mounts, "71").unwrap(), "source=tank/kafka\n");
         assert_eq!(source_of(mounts, "7").unwrap(), "source=nas:/volumes/2\n");
         assert_eq!(source_of(mounts, "1"), None);
+        let overlay = "9 1 0:54 / / rw - overlay overlay rw,lowerdir=/l,upperdir=/u,workdir=/w";
+        assert_eq!(source_of(overlay, "9").unwrap(), "source=/u\n");
         assert!(describe(Path::new("/proc")).unwrap().starts_with("source="));
     }
 
