@@ -478,6 +478,33 @@ fn untrusted_dynamic_quorum_restarts_although_one_voter_has_lost_its_log() {
 }
 
 #[test]
+fn replica_with_a_damaged_topic_id_is_offline_until_it_is_corrected_or_fetched_again() {
+    let hosts = Hosts::new();
+    let [_controller, broker] = hosts.pair();
+    hosts.create("alone", 2);
+    hosts.ask(1, "partition reassign alone:0=2");
+    assert!(wait(|| !hosts.data(1).join("alone-0").exists()));
+    assert!(broker.terminate().success());
+    let [alone, orders] = ["alone-0", "orders-0"].map(|dir| {
+        let file = hosts.data(2).join(dir).join("partition.metadata");
+        let intact = fs::read(&file).unwrap();
+        let (mut damaged, at) = (intact.clone(), intact.len() - 9);
+        damaged[at] = if intact[at] == b'a' { b'b' } else { b'a' };
+        fs::write(&file, damaged).unwrap();
+        (file, intact)
+    });
+    let broker = hosts.start(2);
+    assert!(wait(|| fs::read(&orders.0).is_ok_and(|it| it == orders.1)));
+    assert!(broker.errors().contains("has a damaged topic id"));
+    assert!(!hosts.succeeds("cluster health --wait 2s"));
+    assert!(broker.terminate().success());
+    assert_ne!(fs::read(&alone.0).unwrap(), alone.1);
+    fs::write(alone.0, alone.1).unwrap();
+    let _broker = hosts.start(2);
+    hosts.wait_until_healthy(2);
+}
+
+#[test]
 fn voter_stays_out_if_its_copy_started_while_it_was_down() {
     let hosts = Hosts::new();
     let [_first, _second, third] = hosts.grown();

@@ -4,7 +4,10 @@ use alloc::vec::Vec;
 
 use ottla_wire::Uuid;
 
-use crate::partition::{PartitionConfig, TopicPartition};
+use crate::{
+    log::missing::may_belong_to,
+    partition::{PartitionConfig, TopicPartition},
+};
 
 /// A replica that exists on this broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +25,7 @@ pub enum StoredReplica {
 impl StoredReplica {
     pub(super) fn may_belong_to(self, id: Uuid) -> bool {
         match self {
-            Self::Open { topic_id } => topic_id == id || topic_id == Uuid::ZERO,
+            Self::Open { topic_id } => may_belong_to(id, Some(topic_id).filter(|it| !it.is_zero())),
             Self::Offline => true,
         }
     }

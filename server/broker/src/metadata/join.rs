@@ -297,7 +297,7 @@ fn log_wait(start: &Start<'_>, trust: Trust, is_doubted: bool) {
         );
     } else if trust == Trust::Incomplete && is_doubted {
         tracing::info!(
-            "ottla.metadata.log.trusted is false, so this controller waits for a leader or for all other voters"
+            "ottla.metadata.log.trusted is false, so this controller waits for a leader or for all other voters. If one will not return, see `ottla storage mark --help`"
         );
     } else if trust == Trust::Incomplete {
         tracing::warn!(

@@ -19,8 +19,8 @@ use std::{
 
 use ottla_core::{
     controller::{LogReport, LogReports},
-    log::missing::stray_may_belong_to,
-    partition::{LossAlert, Partition, TopicPartition},
+    log::missing::{is_damaged_id, may_belong_to},
+    partition::{LossAlert, TopicPartition},
     replica::leaderless::Leaderless,
 };
 use ottla_io::Io;
@@ -33,6 +33,9 @@ use super::{
     partition_dirs::{self, METADATA_TOPIC},
     recovery,
 };
+
+/// The remedy for a `partition.metadata` that is missing or damaged.
+pub(super) const REWRITE_TOPIC_ID: &str = "If the directory has this topic's records, stop the node and write the lines `version: 0` and `topic_id: ID` to that file, with the id that `ottla topic describe` shows";
 
 #[derive(Debug, Default)]
 pub(super) struct MissingReplicas {
@@ -119,7 +122,22 @@ impl<I: Io> Shared<I> {
         if hosted.topic == StoredTopicId::Missing && had_records && !is_metadata {
             tracing::error!(
                 partition = %hosted.name,
-                "partition.metadata is missing; the replica is offline until it can fetch the records from a leader"
+                "partition.metadata is missing; the replica is offline until it can fetch the records from a leader. {REWRITE_TOPIC_ID}"
+            );
+            self.mark_missing(hosted.name.clone(), None);
+        }
+    }
+
+    /// Marks a replica as missing if the topic id in its directory is damaged.
+    pub(super) fn check_topic_id(&self, hosted: &HostedPartition<I>, topic_id: Uuid) {
+        let is_damaged = hosted
+            .topic
+            .id()
+            .is_some_and(|it| is_damaged_id(topic_id, it));
+        if is_damaged && !self.missing.has(&hosted.name) {
+            tracing::error!(
+                partition = %hosted.name, %topic_id,
+                "partition.metadata has a damaged topic id; the replica is offline until it can fetch the records from a leader. {REWRITE_TOPIC_ID}"
             );
             self.mark_missing(hosted.name.clone(), None);
         }
@@ -135,7 +153,7 @@ impl<I: Io> Shared<I> {
         let dirs = self.missing.strays().get(&stem).cloned();
         let dirs = dirs.filter(|_| *name.topic != *METADATA_TOPIC);
         for dir in dirs.unwrap_or_default() {
-            if !stray_may_belong_to(topic_id, recovery::identity_in(&self.io, &dir).await.id()) {
+            if !may_belong_to(topic_id, recovery::identity_in(&self.io, &dir).await.id()) {
                 continue;
             }
             let has_records = match recovery::was_used(&self.io, &dir).await {
@@ -232,11 +250,14 @@ impl<I: Io> Storage<I> {
     /// The replicas that have lost records, or whose leader has.
     pub(crate) fn loss_alerts(&self) -> BTreeMap<TopicPartition, LossAlert> {
         let hosted = self.iter().into_iter().filter_map(|it| {
-            let alert = it
-                .hosted
-                .state()
-                .partition()
-                .and_then(Partition::loss_alert);
+            let state = it.hosted.state();
+            let alert = match state.partition() {
+                Some(partition) => partition.loss_alert(),
+                None => state
+                    .replica
+                    .is_damaged()
+                    .then_some(LossAlert::MissingRecords),
+            };
             Some((it.name().clone(), alert?))
         });
         let missing = self.missing_replicas().into_iter();

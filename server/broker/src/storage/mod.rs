@@ -303,7 +303,9 @@ impl<I: Io> Storage<I> {
             source,
         };
         let is_follower = matches!(leadership, Leadership::Elsewhere { .. });
-        if !is_follower && self.get(&name).is_none() && !self.is_replica_offline(&name) {
+        if let Some(handle) = self.get(&name) {
+            self.shared.check_topic_id(&handle.hosted, topic_id);
+        } else if !is_follower && !self.is_replica_offline(&name) {
             Box::pin(self.shared.check_strays(&name, topic_id))
                 .await
                 .map_err(failed)?;

@@ -476,7 +476,7 @@ impl<I: Io> RecoveryJob<I> {
             Ok(_) if topic == StoredTopicId::Unreadable => {
                 tracing::error!(
                     partition = %name, dir = %location.dir.display(),
-                    "partition.metadata cannot be read: the partition stays offline"
+                    "partition.metadata cannot be read: the partition stays offline. {}", super::missing::REWRITE_TOPIC_ID
                 );
                 Start::Corrupt
             }

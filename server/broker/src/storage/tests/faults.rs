@@ -224,6 +224,7 @@ fn directory_with_corrupt_partition_metadata_stays_untouched_and_offline() {
         assert!(storage.directories()[0].has_failed());
         let rejected = storage.create(name(), TOPIC, config(), 0).await;
         assert!(matches!(rejected, Err(CreateError::Unidentified { .. })));
+        assert!(storage.loss_alerts().contains_key(&name()));
         assert_eq!(strays(&io, &dir).await, 0);
     });
 }
