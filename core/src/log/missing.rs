@@ -19,7 +19,6 @@ use alloc::{
 };
 
 use bytes::{Buf as _, BufMut as _};
-use ottla_wire::Uuid;
 
 use super::{
     Effect, FileName, FileSuffix, Listed, Log,
@@ -30,27 +29,6 @@ const VERSION: u8 = 1;
 const GAP_BYTES: usize = 17;
 /// The end of the gap that marks a copy which may have missed a tombstone.
 const SUSPECT_END: i64 = i64::MAX;
-
-/// Whether a directory with the `stored` topic id may hold the records of `topic`, so that no empty
-/// replica may lead in its place. Only a readable, unrelated id shows that it does not.
-#[doc(hidden)]
-#[must_use]
-pub fn may_belong_to(topic: Uuid, stored: Option<Uuid>) -> bool {
-    stored.is_none_or(|it| it == topic || is_damaged_id(topic, it))
-}
-
-/// Two random ids agree in this many bytes with a probability below 1e-18.
-const DAMAGED_ID_BYTES_MIN: usize = 10;
-
-/// Whether `stored` is too similar to `topic` to be another topic's id. `partition.metadata` has no
-/// checksum. Zeros do not count, because most bytes of an id that is not random are zero.
-#[doc(hidden)]
-#[must_use]
-pub fn is_damaged_id(topic: Uuid, stored: Uuid) -> bool {
-    let [one, other] = [topic, stored].map(|it| it.as_u128().to_be_bytes());
-    let same = one.iter().zip(&other).filter(|(a, b)| a == b && **a != 0);
-    topic != stored && same.count() >= DAMAGED_ID_BYTES_MIN
-}
 
 /// The offsets `from..to`, whose records the log has lost.
 #[doc(hidden)]
@@ -268,23 +246,5 @@ impl Log {
 impl Log {
     pub(crate) fn mark_missing(&mut self, from: i64, to: i64) {
         self.gaps.push(Gap::new(from, to, false));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn id_with_a_flipped_bit_still_belongs_to_its_topic_and_an_unrelated_one_does_not() {
-        let id = |it: u128| Uuid::from_parts((it >> 64) as u64, it as u64);
-        let topic = 0x02fb_628f_e955_4e14_94f7_0aae_1141_a647;
-        for bit in 0..128 {
-            assert!(is_damaged_id(id(topic), id(topic ^ (1 << bit))));
-            assert!(may_belong_to(id(topic), Some(id(topic ^ (1 << bit)))));
-        }
-        assert!(!is_damaged_id(id(topic), id(topic)) && !is_damaged_id(id(2), id(3)));
-        assert!(!may_belong_to(id(topic), Some(id(topic.rotate_left(8)))));
-        assert!(may_belong_to(id(topic), None));
     }
 }

@@ -30,6 +30,8 @@ pub mod index;
 #[doc(hidden)]
 pub mod missing;
 pub mod moving;
+#[doc(hidden)]
+pub mod ownership;
 mod producers;
 pub mod read;
 mod recovery;

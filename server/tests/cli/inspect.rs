@@ -128,6 +128,11 @@ fn damage_is_located_and_the_other_batches_are_still_read() {
         &|it| *it = b"0\n1\nt 0 2\n".to_vec(),
         "starts at offset 0, not 2",
     );
+    damage(
+        "t-0/partition.metadata",
+        &|it| it[21..31].fill(b'a'),
+        "its topic id is not the one",
+    );
     damage("meta.properties", &|it| it.clear(), "meta.properties");
     assert_eq!(storage(&node, "verify missing").0, 1);
 }

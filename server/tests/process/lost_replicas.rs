@@ -218,3 +218,36 @@ fn clean_shutdown_does_not_vouch_for_a_backup_that_was_copied_over_it() {
     assert!(third.errors().contains("ignored the clean shutdown marker"));
     hosts.assert_records("one\ntwo\n");
 }
+
+#[test]
+fn only_replica_with_the_files_of_another_partition_is_offline_until_they_are_swapped_back() {
+    for has_quorum in [true, false] {
+        let hosts = Hosts::new();
+        let mut node = hosts.single(has_quorum);
+        hosts.output("produce t", "kept\n");
+        hosts.output("topic create u --partitions 1", "");
+        hosts.output("produce u", "other\nrecords\n");
+        for (file, fault) in [
+            ("/partition.metadata", "damaged topic id"),
+            ("", "another partition's files"),
+        ] {
+            let swap = || {
+                let [t, u] = ["t", "u"].map(|it| hosts.path(&format!("data1/{it}-0{file}")));
+                let aside = hosts.path("aside");
+                for (from, to) in [(&t, &aside), (&u, &t), (&aside, &u)] {
+                    fs::rename(from, to).unwrap();
+                }
+            };
+            node.kill();
+            swap();
+            hosts.start(1).terminate();
+            node = hosts.start(1);
+            hosts.assert_health_reports("t-0");
+            assert!(wait(|| node.errors().contains(fault)), "{}", node.errors());
+            node.terminate();
+            swap();
+            node = hosts.start(1);
+            hosts.assert_records("kept\n");
+        }
+    }
+}

@@ -41,6 +41,7 @@ const METADATA_TOPIC: &str = "__cluster_metadata";
 /// | when | the image | stored locally | action |
 /// | --- | --- | --- | --- |
 /// | startup | has no such partition, or its topic has another id | open or offline | [`Action::RenameAsStray`] |
+/// | startup | assigns no replica to this broker | open, without a credible id | [`Action::RenameAsStray`] |
 /// | a topic is deleted | | anything | [`Action::Delete`] for each partition |
 /// | startup; a partition changes | assigns a replica to this broker | anything | [`Action::Open`] in its [`Role`] |
 /// | startup; a partition changes | assigns no replica to this broker | open or offline | [`Action::Delete`] |
@@ -156,12 +157,11 @@ impl<'a> Reconciler<'a> {
 
     fn is_stray(&self, name: &TopicPartition, replica: StoredReplica) -> bool {
         // The topic may have been recreated with the same name on other brokers.
-        let topic = self
-            .image
-            .topic(&name.topic)
-            .filter(|topic| replica.may_belong_to(topic.id));
-        let partition = topic.and_then(|topic| topic.partition(name.partition));
-        name.topic.as_ref() != METADATA_TOPIC && partition.is_none()
+        let is_current = self.image.topic(&name.topic).is_some_and(|topic| {
+            let partition = topic.partition(name.partition);
+            partition.is_some_and(|it| replica.counts_as(topic.id, it.has_replica(self.node_id)))
+        });
+        name.topic.as_ref() != METADATA_TOPIC && !is_current
     }
 
     /// This node's role for a partition; `None` if it does not open a replica.

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use ottla_wire::Uuid;
 
 use crate::{
-    log::missing::may_belong_to,
+    log::ownership::may_belong_to,
     partition::{PartitionConfig, TopicPartition},
 };
 
@@ -14,7 +14,7 @@ use crate::{
 pub enum StoredReplica {
     /// Storage hosts the replica.
     Open {
-        /// The topic id in the partition directory, or zero if it has none.
+        /// The topic id in the partition directory, or zero if it has none that is credible.
         topic_id: Uuid,
     },
     /// The replica is in an offline log directory, or in two log directories. Its topic id is
@@ -23,8 +23,10 @@ pub enum StoredReplica {
 }
 
 impl StoredReplica {
-    pub(super) fn may_belong_to(self, id: Uuid) -> bool {
+    /// Only an assigned replica gets the benefit of the doubt, because any other one is deleted.
+    pub(super) fn counts_as(self, id: Uuid, is_assigned: bool) -> bool {
         match self {
+            Self::Open { topic_id } if !is_assigned => topic_id == id,
             Self::Open { topic_id } => may_belong_to(id, Some(topic_id).filter(|it| !it.is_zero())),
             Self::Offline => true,
         }

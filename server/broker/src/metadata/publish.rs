@@ -178,7 +178,7 @@ impl<I: Io> Publisher<I> {
 }
 
 fn stored_replica<I: Io>(handle: &PartitionHandle<I>) -> StoredReplica {
-    let topic_id = handle.topic_id();
+    let topic_id = handle.credible_topic_id();
     StoredReplica::Open { topic_id }
 }
 

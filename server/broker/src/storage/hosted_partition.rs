@@ -9,6 +9,7 @@ use ottla_core::partition::{TransactionInput, Verification};
 use ottla_core::{
     limits::CACHED_READ_POSITIONS_MAX,
     log::Effect,
+    log::ownership::Marking,
     partition::{
         Answer, AppendError, EffectId, Input, IsrChange, MarkerHistory, Output, Partition,
         ProducerIdAndEpoch, Ticket, TopicPartition,
@@ -32,6 +33,7 @@ use super::{
 pub(super) struct HostedPartition<I: Io> {
     pub(super) name: TopicPartition,
     pub(super) topic: StoredTopicId,
+    marking: Mutex<Marking>,
     pub(super) io: I,
     /// The partition's current directory; see [`HostedPartition::location`].
     pub(super) location: Mutex<Arc<LogLocation<I>>>,
@@ -201,6 +203,7 @@ impl<I: Io> HostedPartition<I> {
             state: Mutex::new(state),
             wakeup: Arc::default(),
             traffic: OnceLock::new(),
+            marking: Mutex::new(Marking::Own),
             lease_suspensions: AtomicI32::new(0),
         }
     }
@@ -208,7 +211,12 @@ impl<I: Io> HostedPartition<I> {
     /// Whether the partition belongs to that topic. Always true for the metadata log, whose
     /// directory may have no topic id.
     pub(super) fn is_of(&self, topic_id: Uuid) -> bool {
-        self.topic == StoredTopicId::Topic(topic_id) || self.name.topic.as_ref() == METADATA_TOPIC
+        self.topic == StoredTopicId::Topic(topic_id) && self.marking().may_recover()
+            || self.name.topic.as_ref() == METADATA_TOPIC
+    }
+
+    pub(super) fn marking(&self) -> MutexGuard<'_, Marking> {
+        self.marking.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, ReplicaState> {

@@ -19,7 +19,7 @@ use std::{
 
 use ottla_core::{
     controller::{LogReport, LogReports},
-    log::missing::{is_damaged_id, may_belong_to},
+    log::ownership::{Marking, may_belong_to},
     partition::{LossAlert, TopicPartition},
     replica::leaderless::Leaderless,
 };
@@ -30,12 +30,16 @@ use super::{
     PartitionHandle, Shared, Storage,
     checkpoints::{CheckpointFiles, Checkpoints},
     hosted_partition::{HostedPartition, StoredTopicId},
+    ownership,
     partition_dirs::{self, METADATA_TOPIC},
     recovery,
 };
 
 /// The remedy for a `partition.metadata` that is missing or damaged.
 pub(super) const REWRITE_TOPIC_ID: &str = "If the directory has this topic's records, stop the node and write the lines `version: 0` and `topic_id: ID` to that file, with the id that `ottla topic describe` shows";
+
+/// The remedy for a directory that was created for another partition.
+const PUT_BACK: &str = "Stop the node and put the right directory back. To use these files instead, remove their `ottla-topic-*` and check the id in partition.metadata";
 
 #[derive(Debug, Default)]
 pub(super) struct MissingReplicas {
@@ -110,6 +114,9 @@ impl<I: Io> Shared<I> {
 
     /// Checks a partition that was recovered at startup.
     pub(super) fn check_for_loss(&self, hosted: &HostedPartition<I>) {
+        if !hosted.marking().is_consistent() {
+            self.missing.has_found_loss.store(true, Ordering::Relaxed);
+        }
         let state = hosted.state();
         let Some(partition) = state.partition() else {
             return;
@@ -128,18 +135,36 @@ impl<I: Io> Shared<I> {
         }
     }
 
-    /// Marks a replica as missing if the topic id in its directory is damaged.
-    pub(super) fn check_topic_id(&self, hosted: &HostedPartition<I>, topic_id: Uuid) {
-        let is_damaged = hosted
-            .topic
-            .id()
-            .is_some_and(|it| is_damaged_id(topic_id, it));
-        if is_damaged && !self.missing.has(&hosted.name) {
+    /// Marks a replica as missing if it has a wrong topic id or another partition's files.
+    pub(super) async fn check_topic_id(&self, hosted: &HostedPartition<I>, topic_id: Uuid) {
+        let (name, marking) = (&hosted.name, *hosted.marking());
+        let Some(stored) = hosted.topic.id().filter(|_| !self.missing.has(name)) else {
+            return;
+        };
+        if marking.is_missing(topic_id, stored) {
+            let (fault, remedy) = match marking {
+                Marking::OtherPartition => {
+                    ("the directory has another partition's files", PUT_BACK)
+                }
+                _ => (
+                    "partition.metadata has a damaged topic id",
+                    REWRITE_TOPIC_ID,
+                ),
+            };
             tracing::error!(
-                partition = %hosted.name, %topic_id,
-                "partition.metadata has a damaged topic id; the replica is offline until it can fetch the records from a leader. {REWRITE_TOPIC_ID}"
+                partition = %name, %topic_id,
+                "{fault}; the replica is offline until it can fetch the records from a leader. {remedy}"
             );
-            self.mark_missing(hosted.name.clone(), None);
+            self.mark_missing(name.clone(), None);
+        } else if !marking.is_consistent() {
+            let marked =
+                ownership::mark_again(&self.io, &hosted.location().dir, name, topic_id).await;
+            match marked {
+                Ok(()) => *hosted.marking() = Marking::Own,
+                Err(error) => {
+                    tracing::warn!(partition = %name, %error, "failed to record the new topic id")
+                }
+            }
         }
     }
 
@@ -153,10 +178,13 @@ impl<I: Io> Shared<I> {
         let dirs = self.missing.strays().get(&stem).cloned();
         let dirs = dirs.filter(|_| *name.topic != *METADATA_TOPIC);
         for dir in dirs.unwrap_or_default() {
-            if !may_belong_to(topic_id, recovery::identity_in(&self.io, &dir).await.id()) {
-                continue;
-            }
-            let has_records = match recovery::was_used(&self.io, &dir).await {
+            let has_records = async {
+                let stored = recovery::identity_in(&self.io, &dir).await.id();
+                let may_be_own = may_belong_to(topic_id, stored)
+                    || ownership::read(&self.io, &dir, name, topic_id).await? == Marking::Own;
+                io::Result::Ok(may_be_own && recovery::was_used(&self.io, &dir).await?)
+            };
+            let has_records = match has_records.await {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => false,
                 listed => listed?,
             };
@@ -216,6 +244,13 @@ impl<I: Io> Shared<I> {
 }
 
 impl<I: Io> PartitionHandle<I> {
+    /// The stored topic id, or zero if the directory's marker contradicts it.
+    pub(crate) fn credible_topic_id(&self) -> Uuid {
+        let id = self.hosted.topic.id();
+        id.filter(|_| self.hosted.marking().is_consistent())
+            .unwrap_or_default()
+    }
+
     pub(crate) fn is_damaged(&self) -> bool {
         self.hosted.state().replica.is_damaged()
     }

@@ -31,6 +31,7 @@ mod moving;
 mod offline_dirs;
 mod open;
 mod outbox;
+mod ownership;
 mod partition_dirs;
 mod partition_locks;
 mod recovery;
@@ -303,8 +304,12 @@ impl<I: Io> Storage<I> {
             source,
         };
         let is_follower = matches!(leadership, Leadership::Elsewhere { .. });
+        if self.is_replica_offline(&name) && !self.shared.missing.has(&name) {
+            let resolved = Box::pin(self.shared.resolve_duplicate(&name, topic_id)).await;
+            resolved.map_err(failed)?;
+        }
         if let Some(handle) = self.get(&name) {
-            self.shared.check_topic_id(&handle.hosted, topic_id);
+            Box::pin(self.shared.check_topic_id(&handle.hosted, topic_id)).await;
         } else if !is_follower && !self.is_replica_offline(&name) {
             Box::pin(self.shared.check_strays(&name, topic_id))
                 .await
@@ -316,9 +321,6 @@ impl<I: Io> Storage<I> {
                 return Err(CreateError::Lost { name });
             }
             self.shared.release_missing(&name);
-        } else if self.is_replica_offline(&name) {
-            let resolved = Box::pin(self.shared.resolve_duplicate(&name, topic_id)).await;
-            resolved.map_err(failed)?;
         }
         let handle = match self.get(&name) {
             Some(handle) if handle.hosted.is_of(topic_id) => {

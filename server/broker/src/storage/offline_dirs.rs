@@ -109,10 +109,14 @@ impl<I: Io> Shared<I> {
         let mut remaining = duplicates.len();
         for &(index, log_state) in &duplicates {
             let location = self.location(name, index);
-            let identity = recovery::identity(&location).await;
+            let (identity, marking) =
+                super::ownership::identify(&self.io, &location.dir, name).await;
             // A copy with an unreadable topic id may belong to this topic.
-            let is_own =
-                [StoredTopicId::Topic(topic_id), StoredTopicId::Unreadable].contains(&identity);
+            let is_own = [StoredTopicId::Topic(topic_id), StoredTopicId::Unreadable]
+                .contains(&identity)
+                || identity
+                    .id()
+                    .is_some_and(|it| marking.is_missing(topic_id, it));
             // A failed disk may hold a partly created replica that was then created on another
             // disk.
             if is_own && (remaining == 1 || recovery::was_used(&self.io, &location.dir).await?) {

@@ -467,7 +467,16 @@ impl<I: Io> RecoveryJob<I> {
             confirmed,
         } = self;
         location.journal.hold(location.number);
-        let topic = recovery::identity(&location).await;
+        let (topic, marking) = super::ownership::identify(&location.io, &location.dir, &name).await;
+        let host = |name, location, start, config, log_state| {
+            let replica = Replica::new(start, config, log_state);
+            let hosted = HostedPartition::new(name, topic, location, replica, node_id);
+            *hosted.marking() = marking;
+            (hosted, directory)
+        };
+        if !marking.may_recover() {
+            return host(name, location, Start::Corrupt, config, log_state);
+        }
         let origin = (topic, log_state.first_dirty);
         let log_state = recovery::confirm(&location, (&name, topic), log_state, &confirmed).await;
         let machine =
@@ -497,9 +506,7 @@ impl<I: Io> RecoveryJob<I> {
                 start
             }
         };
-        let replica = Replica::new(start, config, log_state);
-        let hosted = HostedPartition::new(name, topic, location, replica, node_id);
-        (hosted, directory)
+        host(name, location, start, config, log_state)
     }
 }
 

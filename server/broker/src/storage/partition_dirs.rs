@@ -215,6 +215,7 @@ impl<I: Io> Shared<I> {
         let created: io::Result<Log> = async {
             let disk = self.io.disk();
             create_dir(&location).await?;
+            super::ownership::mark(&self.io, &location.dir, name, topic_id).await?;
             let metadata = checkpoint::format_partition_metadata(&topic_id.to_string());
             disk.replace(&location.path(FileName::PartitionMetadata), metadata)
                 .await?;

@@ -70,11 +70,19 @@ impl RecoverError {
 /// The maximum attempts to read a file that identifies a partition directory.
 const IDENTITY_READS_MAX: u32 = 8;
 
-/// Reads a file that identifies a partition directory. Retries all errors except `NotFound`.
+/// Reads a file that identifies a partition directory.
 pub(super) async fn read_identity<I: Io>(io: &I, path: &Path) -> io::Result<Bytes> {
+    retry(io, || io.disk().read(path)).await
+}
+
+/// Repeats `read` after all errors except `NotFound`.
+pub(super) async fn retry<I: Io, T, F: Future<Output = io::Result<T>>>(
+    io: &I,
+    read: impl Fn() -> F,
+) -> io::Result<T> {
     let mut reads = 1;
     loop {
-        match io.disk().read(path).await {
+        match read().await {
             Err(error) if error.kind() != ErrorKind::NotFound && reads < IDENTITY_READS_MAX => {
                 reads += 1;
                 io.sleep(limits::PARTITION_REOPEN_DELAY_MIN).await;
@@ -85,10 +93,6 @@ pub(super) async fn read_identity<I: Io>(io: &I, path: &Path) -> io::Result<Byte
 }
 
 /// Reads the topic id from `partition.metadata`.
-pub(super) async fn identity<I: Io>(location: &LogLocation<I>) -> StoredTopicId {
-    identity_in(&location.io, &location.dir).await
-}
-
 pub(super) async fn identity_in<I: Io>(io: &I, dir: &Path) -> StoredTopicId {
     let path = dir.join(FileName::PartitionMetadata.to_string());
     let contents = match read_identity(io, &path).await {

@@ -6,6 +6,7 @@ use ottla_core::{
         FileName, Listed, checkpoint,
         epochs::LeaderEpochs,
         missing::{Evidence, Gap},
+        ownership::Marking,
         summary::{self, Owner, SegmentSummary},
     },
 };
@@ -27,6 +28,30 @@ pub(super) struct History {
 /// The length of a file, or 0 if it is missing.
 pub(super) fn len_of(dir: &PartitionDir<'_>, name: &str) -> u64 {
     dir.path.join(name).metadata().map_or(0, |it| it.len())
+}
+
+/// Compares the contents of `partition.metadata` with the directory's marker.
+pub(super) fn check_marker(dir: &PartitionDir<'_>, metadata: &[u8]) -> Result<(), &'static str> {
+    let name = files::name_of(&dir.path);
+    let id = checkpoint::parse_partition_metadata(metadata)
+        .ok()
+        .and_then(|it| it.parse().ok());
+    // The name of a deleted or stray directory may be shortened.
+    let is_current =
+        files::partition_of(&name).is_some_and(|(topic, n)| name == format!("{topic}-{n}"));
+    let listed = |name: &String| Listed {
+        name: name.clone(),
+        len: 0,
+    };
+    let listed: Vec<_> = dir.files.iter().map(listed).collect();
+    match id
+        .filter(|_| is_current)
+        .map(|id| Marking::of(id, &name, &listed))
+    {
+        Some(Marking::OtherId) => Err("its topic id is not the one in the name of `ottla-topic-*`"),
+        Some(Marking::OtherPartition) => Err("the directory was created for another partition"),
+        _ => Ok(()),
+    }
 }
 
 impl History {

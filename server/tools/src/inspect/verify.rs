@@ -568,6 +568,9 @@ impl<'a> Check<'a> {
             .and_then(|bytes| {
                 indexes::lines(file, &bytes).map(drop)?;
                 self.check_snapshot(file, &bytes)?;
+                if file == FileName::PartitionMetadata {
+                    super::history::check_marker(self.dir, &bytes)?;
+                }
                 segment.map_or(Ok(()), |segment| indexes::check(file, &bytes, segment))
             });
         let Err(why) = checked else { return };

@@ -12,8 +12,10 @@ use futures_util::future::{join, join_all};
 use ottla::quorum::{METADATA_PARTITION_DIR, QUORUM_STATE};
 use ottla_core::{
     journal::{BLOCK, Contents, Defect, JOURNAL_FILE, Token},
+    log::checkpoint::format_partition_metadata,
     quorum::device::DEVICE_FILE,
 };
+use ottla_wire::Uuid;
 
 use super::Harness;
 use crate::{
@@ -25,6 +27,8 @@ use crate::{
     scenario::Fault,
     server::Server,
 };
+
+const TOPIC_ID_FILE: &str = "partition.metadata";
 
 /// How long a mistake waits for the other nodes to catch up, and how often it looks.
 const REDUNDANCY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -52,12 +56,21 @@ impl Harness {
                 (Some(end), _) => paths.retain(|(path, _)| path.ends_with(end)),
                 (None, 0) => paths.retain(|(_, is_dir)| *is_dir),
                 (None, 1) => paths.retain(|(path, _)| path.ends_with(".log")),
+                (None, 2) if random.chance(1, 3) => {
+                    paths.retain(|it| it.0.ends_with(TOPIC_ID_FILE))
+                }
                 (None, 2) => {}
                 (None, _) => paths.retain(|(path, _)| path.ends_with(JOURNAL_FILE)),
             }
             let (path, is_dir) = paths.get(random.index(paths.len().max(1)))?;
             if path.ends_with(JOURNAL_FILE) && damage_journal(disk, path, random).is_some() {
                 return Some(format!("part of {path}"));
+            }
+            if path.ends_with(TOPIC_ID_FILE) && random.chance(2, 3) {
+                let id = Uuid::from_parts(1, random.index(1 << 30) as u64).to_string();
+                disk.overwrite(Path::new(path), format_partition_metadata(&id))
+                    .ok()?;
+                return Some(format!("the topic id in {path}"));
             }
             disk.remove(Path::new(path), *is_dir).ok()?;
             ground_truth::with(|it| it.on_file_removed(server.node().id(), disk, path));

@@ -188,7 +188,7 @@ fn startup_deletes_reassigned_replicas_and_renames_unknown_ones_as_stray() {
         open("t", 4, NEW),
     ]);
     let plan = reconciler(&image_of(&records)).plan_startup(&stored);
-    let removals = "stray gone-0, stray t-0, stray t-4, delete t-1, delete t-2, delete t-3";
+    let removals = "stray gone-0, stray t-0, stray t-2, stray t-4, delete t-1, delete t-3";
     assert_eq!(summary(&plan), [removals, "", ""]);
 }
 

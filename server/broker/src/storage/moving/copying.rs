@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use ottla_core::{
     limits::{MOVE_ASSIGNMENT_TIMEOUT, PARTITION_REOPEN_DELAY_MAX, PARTITION_REOPEN_DELAY_MIN},
     log::{
@@ -25,7 +25,7 @@ use crate::storage::{
     effect_executor::LogLocation,
     fingerprints,
     hosted_partition::HostedPartition,
-    partition_dirs, recovery,
+    ownership, partition_dirs, recovery,
 };
 
 /// The size of one read and write.
@@ -273,8 +273,13 @@ impl<I: Io> Mover<I> {
             let len = u64::MAX;
             self.copy_chunk(dir, CopyChunk { file, at, len }, true)
         });
-        let (copies, known) = join(join_all(copies), fingerprints::copy(from, &listed, dir)).await;
-        known?;
+        let (copies, known, marked) = join3(
+            join_all(copies),
+            fingerprints::copy(from, &listed, dir),
+            ownership::copy(&from.io, &listed, dir),
+        )
+        .await;
+        known.and(marked)?;
         for copied in copies {
             copied?;
         }

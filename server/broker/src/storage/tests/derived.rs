@@ -125,3 +125,68 @@ fn retry_after_foreign_snapshot(has_fingerprints: bool) {
         assert_eq!(appended.await.unwrap().base_offset, 0);
     });
 }
+
+#[test]
+fn changed_topic_id_opens_only_for_the_topic_that_it_names() {
+    run(|io, dir| async move {
+        let other = Uuid::from_parts(8, 8);
+        let start = || async { Storage::open(io.clone(), settings(&dir)).await.unwrap() };
+        let (config, role) = (PartitionConfig::default, || Leadership::alone(0));
+        let storage = start().await;
+        append(
+            &storage.create(name(), TOPIC, config(), 0).await.unwrap(),
+            "a",
+        )
+        .await;
+        storage.shutdown().await;
+        // A directory of Kafka gets its marker at the first start.
+        let marker = |id| {
+            dir.join("data/orders-0")
+                .join(ottla_core::log::ownership::marker(id, "orders-0"))
+        };
+        io.disk().remove_file(&marker(TOPIC)).await.unwrap();
+        start().await.shutdown().await;
+        let file = dir.join("data/orders-0/partition.metadata");
+        let contents = format!("version: 0\ntopic_id: {other}");
+        io.disk().replace(&file, contents.into()).await.unwrap();
+        let storage = start().await;
+        let refused = storage.open_replica(name(), TOPIC, config(), role()).await;
+        assert!(matches!(refused, Err(CreateError::Lost { .. })));
+        storage.shutdown().await;
+        let storage = start().await;
+        let assigned = storage.open_replica(name(), other, config(), role()).await;
+        assert_eq!(values(&assigned.unwrap(), Isolation::LogEnd).await, ["a"]);
+        assert!(marker(other).exists() && !marker(TOPIC).exists());
+    });
+}
+
+#[test]
+fn follower_keeps_the_files_of_another_partition_as_stray_and_starts_empty() {
+    run(|io, dir| async move {
+        let (config, renamed) = (PartitionConfig::default, TopicPartition::new("orders", 1));
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
+        append(
+            &storage.create(name(), TOPIC, config(), 0).await.unwrap(),
+            "a",
+        )
+        .await;
+        storage.shutdown().await;
+        let [from, to] = ["data/orders-0", "data/orders-1"].map(|it| dir.join(it));
+        io.disk().rename(&from, &to).await.unwrap();
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
+        let open = |role| storage.open_replica(renamed.clone(), TOPIC, config(), role);
+        assert!(matches!(
+            open(Leadership::alone(0)).await,
+            Err(CreateError::Lost { .. })
+        ));
+
+        let role = Leadership::Elsewhere {
+            epoch: 1,
+            leader: 2,
+        };
+        let follower = open(role).await.unwrap();
+        assert_eq!((follower.is_online(), follower.log_end()), (true, 0));
+        let entries = io.disk().list(&dir.join("data")).await.unwrap();
+        assert!(entries.iter().any(|it| it.name.ends_with("-stray")));
+    });
+}

@@ -75,6 +75,8 @@ fn partition_moved_during_writes_keeps_all_records_after_a_kill() {
         assert_eq!(dirs_in(&io, &to).await, ["orders-0"]);
         assert!(!from.join("orders-0").exists());
         assert!(to.join("orders-0/ottla-producers").exists());
+        let marker = ottla_core::log::ownership::marker(TOPIC, "orders-0");
+        assert!(to.join("orders-0").join(marker).exists());
         drop(partition);
         abandon(&io, storage).await;
         let storage = Storage::open(io.clone(), settings).await.unwrap();
