@@ -121,6 +121,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         }
         return Ok(());
     }
+    if options.sample > 0 {
+        // A sample runs once, and the other mutants would only lengthen its build.
+        all.clone_from(&mutants);
+    }
     try_all(&all, mutants, &options)
 }
 
