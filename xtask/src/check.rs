@@ -11,24 +11,33 @@ use crate::{
 /// Runs the checks, and stops at the first failure.
 pub(crate) fn run() -> Result<(), Failure> {
     process::run(cargo().args(["fmt", "--all", "--check"]))?;
-    process::run(cargo().args([
-        "clippy",
-        "--workspace",
-        "--all-targets",
-        "--",
-        "-D",
-        "warnings",
-    ]))?;
+    clippy()?;
     sim::run(&["clippy".to_owned()])?;
     compat::check()?;
     // With the environment of `cargo clippy`, cargo reuses the libraries that it has checked.
     let mut doc = doc(true);
     let clippy = Path::new(doc.get_program()).with_file_name("clippy-driver");
     doc.env("RUSTC_WORKSPACE_WRAPPER", clippy);
-    process::run(doc.env(
-        "CLIPPY_ARGS",
-        "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__",
-    ))
+    process::run(doc.env("CLIPPY_ARGS", ""))
+}
+
+/// Fails on any diagnostic. With `-D warnings`, rustdoc could not reuse the result.
+fn clippy() -> Result<(), Failure> {
+    let arguments = ["clippy", "--workspace", "--all-targets"];
+    process::run(cargo().args(arguments))?;
+    // Cargo repeats the diagnostics from its cache.
+    let messages = process::output(
+        cargo()
+            .args(arguments)
+            .args(["--quiet", "--message-format=json"]),
+    )?;
+    let mut messages = messages
+        .lines()
+        .flat_map(serde_json::from_str::<serde_json::Value>);
+    match messages.any(|it| it["reason"] == "compiler-message") {
+        true => Err(Failure::Found("clippy has warnings".into())),
+        false => Ok(()),
+    }
 }
 
 /// `cargo xtask docs`: documents the crates that are meant for users; the others have
