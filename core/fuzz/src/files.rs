@@ -96,6 +96,7 @@ fn summary_file(data: &[u8]) {
     _ = summary::SegmentSummary::parse_all(data, owner);
     _ = ottla_core::log::missing::Gap::parse_all(data, owner);
     _ = ottla_core::log::confirmed::parse(data);
+    _ = ottla_core::log::topic_ids::parse(data);
     _ = ottla_core::log::fingerprints::Fingerprints::parse(data);
 }
 

@@ -106,6 +106,14 @@ impl<'a> Replayer<'a> {
         contents.defect(&self.tokens)
     }
 
+    /// Whether the partition has written to this journal, which may be another log directory's.
+    #[must_use]
+    pub fn has_used(&self, contents: &Contents) -> bool {
+        self.tokens
+            .iter()
+            .any(|it| contents.defect(&[*it]) != Some(Defect::Missing))
+    }
+
     /// Lets the log open without its tail. Lowers the recovery point, and returns the former one.
     pub fn accept_loss(&mut self, recovery_point: &mut i64) -> i64 {
         self.is_lost = true;

@@ -45,6 +45,8 @@ mod segment;
 pub mod snapshot;
 pub mod summary;
 mod swap;
+#[doc(hidden)]
+pub mod topic_ids;
 mod truncation;
 mod unreplicated;
 

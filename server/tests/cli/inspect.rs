@@ -135,6 +135,9 @@ fn damage_is_located_and_the_other_batches_are_still_read() {
     );
     damage("meta.properties", &|it| it.clear(), "meta.properties");
     assert_eq!(storage(&node, "verify missing").0, 1);
+    fs::remove_dir_all(node.dir.path().join("t-0")).unwrap();
+    let report = storage(&node, "verify .").1;
+    assert!(report.contains("its directory is missing"), "{report}");
 }
 
 #[test]

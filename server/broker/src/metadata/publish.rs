@@ -104,7 +104,7 @@ impl<I: Io> Publisher<I> {
     ) -> Option<PartitionUpdate> {
         let image = image.read().unwrap_or_else(PoisonError::into_inner);
         let stored = |name: &TopicPartition| match self.storage.get(name) {
-            Some(handle) => Some(stored_replica(&handle)),
+            Some(handle) => Some(stored_replica(&self.storage, &handle)),
             None => self
                 .storage
                 .is_replica_offline(name)
@@ -128,7 +128,10 @@ impl<I: Io> Publisher<I> {
         let mut stored: BTreeMap<_, _> =
             offline.map(|name| (name, StoredReplica::Offline)).collect();
         for handle in self.storage.iter() {
-            stored.insert(handle.name().clone(), stored_replica(&handle));
+            stored.insert(
+                handle.name().clone(),
+                stored_replica(&self.storage, &handle),
+            );
         }
         self.execute(io, &image, self.reconciler(&image).plan_startup(&stored))
     }
@@ -177,8 +180,8 @@ impl<I: Io> Publisher<I> {
     }
 }
 
-fn stored_replica<I: Io>(handle: &PartitionHandle<I>) -> StoredReplica {
-    let topic_id = handle.credible_topic_id();
+fn stored_replica<I: Io>(storage: &Storage<I>, handle: &PartitionHandle<I>) -> StoredReplica {
+    let topic_id = storage.credible_topic_id(handle);
     StoredReplica::Open { topic_id }
 }
 

@@ -162,7 +162,7 @@ impl<I: Io> Metadata<I> {
         let configured = settings.configured_voters.iter();
         check_only_voter(settings.node_id, configured.map(|v| v.key.id).collect())?;
         let dir = settings.metadata_log_dir.join(METADATA_PARTITION_DIR);
-        let directory_id = directory_id(&io, settings.metadata_log_dir.clone()).await?;
+        let directory_id = open_directory_id(&io, &storage, &settings.metadata_log_dir).await?;
         format(&io, &settings, directory_id, &BootstrapSettings::default()).await?;
         let state = read_quorum_state(&io, &dir).await?;
         let known_epoch = state.as_ref().map_or(0, |state| state.leader_epoch);
@@ -243,6 +243,18 @@ pub(super) async fn format<I: Io>(
         tracing::info!(directory = %settings.directory.display(), "formatted the metadata directory");
     }
     Ok(())
+}
+
+/// Like [`directory_id`], but does not read what `storage` has read.
+async fn open_directory_id<I: Io>(
+    io: &I,
+    storage: &Storage<I>,
+    directory: &std::path::Path,
+) -> Result<Uuid, StartError> {
+    match storage.directory_id(directory) {
+        Some(id) => Ok(id),
+        None => directory_id(io, directory.to_owned()).await,
+    }
 }
 
 /// The `directory.id` of a log directory.
@@ -332,7 +344,7 @@ pub(super) async fn registration<I: Io>(
         .iter()
         .filter(|path| !offline.contains(path))
     {
-        log_dirs.push(directory_id(io, directory.clone()).await?);
+        log_dirs.push(open_directory_id(io, storage, directory).await?);
     }
     log_dirs.sort_unstable();
     let cordoned = storage.directories().into_iter();

@@ -10,6 +10,7 @@ use ottla_core::{
     log::{
         checkpoint::{self, Offsets},
         confirmed::{self, CONFIRMED_FILE, Confirmed, ConfirmedOffsets},
+        topic_ids::TopicIds,
     },
     partition::TopicPartition,
     replica::{CheckpointedState, Input},
@@ -17,7 +18,7 @@ use ottla_core::{
 use ottla_io::{Disk, Io};
 
 use super::{
-    OpenError, Shared, directory::Directory, hosted_partition::HostedPartition,
+    OpenError, Shared, Uuid, directory::Directory, hosted_partition::HostedPartition,
     partition_dirs::METADATA_TOPIC,
 };
 
@@ -35,6 +36,7 @@ pub(super) struct Checkpoints {
     log_starts: Offsets,
     high_watermarks: Offsets,
     first_dirty_offsets: Offsets,
+    topic_ids: TopicIds,
     pub(super) confirmed: Arc<ConfirmedOffsets>,
 }
 
@@ -57,6 +59,12 @@ impl Checkpoints {
         ];
         let keys = files.into_iter().flat_map(|offsets| offsets.keys());
         keys.map(|(topic, partition)| TopicPartition::new(topic.as_str(), *partition))
+    }
+
+    pub(super) fn topic_id(&self, name: &TopicPartition) -> Option<Uuid> {
+        self.topic_ids
+            .get(&(name.topic.to_string(), name.partition))
+            .copied()
     }
 
     /// A partition's checkpointed offsets. Without an entry, recovery checks the whole log.
@@ -84,6 +92,7 @@ impl<I: Io> Directory<I> {
         Ok(Checkpoints {
             confirmed: Arc::new(self.read_confirmed(io).await?),
             first_dirty_offsets,
+            topic_ids: self.read_topic_ids(io).await?,
             recovery_points: self.read_offsets(io, RECOVERY_POINT).await?,
             log_starts: self.read_offsets(io, LOG_START).await?,
             high_watermarks: self.read_offsets(io, HIGH_WATERMARK).await?,
@@ -222,6 +231,7 @@ impl<I: Io> Directory<I> {
             CheckpointFiles::RecoveryPoints => &[RECOVERY_POINT],
             CheckpointFiles::HighWatermarks => &[HIGH_WATERMARK],
         };
+        self.write_topic_ids(io, hosted_partitions).await?;
         for name in names {
             if *name == LOG_START {
                 self.write_confirmed(io, &log_state).await?;

@@ -144,6 +144,7 @@ pub(super) struct Directory<I: Io> {
     /// point.
     pub(super) anchor_advanced: Arc<Notify>,
     pub(super) journal: Arc<DirectoryJournal>,
+    pub(super) displaced: Mutex<super::displaced::Displaced>,
     /// Removed partitions that may still have checkpoint entries.
     stale: Mutex<BTreeSet<TopicPartition>>,
     /// The checkpoint entries of partitions that have a directory here but are not open.
@@ -233,6 +234,7 @@ impl<I: Io> Directory<I> {
             confirmed: Default::default(),
             anchor_advanced: Arc::default(),
             journal: Arc::new(journal),
+            displaced: Mutex::default(),
             stale: Mutex::default(),
             unopened: Mutex::default(),
             creating: Arc::default(),
@@ -251,8 +253,13 @@ impl<I: Io> Directory<I> {
         self.unopened.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Drops the checkpoint entry of an unopened partition that this node does not host any more.
+    /// Drops what this directory keeps for a partition that is not open here.
     pub(super) fn forget(&self, name: &TopicPartition) {
+        self.displaced().ids.remove(name);
+        let hold = self.displaced().holds.remove(name);
+        if let Some(number) = hold {
+            self.journal.remove(number);
+        }
         if self.unopened().remove(name).is_some() {
             self.stale().insert(name.clone());
         }

@@ -19,7 +19,10 @@ use std::{
 
 use ottla_core::{
     controller::{LogReport, LogReports},
-    log::ownership::{Marking, may_belong_to},
+    log::{
+        ownership::{Marking, may_belong_to},
+        topic_ids::is_displaced,
+    },
     partition::{LossAlert, TopicPartition},
     replica::leaderless::Leaderless,
 };
@@ -38,8 +41,8 @@ use super::{
 /// The remedy for a `partition.metadata` that is missing or damaged.
 pub(super) const REWRITE_TOPIC_ID: &str = "If the directory has this topic's records, stop the node and write the lines `version: 0` and `topic_id: ID` to that file, with the id that `ottla topic describe` shows";
 
-/// The remedy for a directory that was created for another partition.
-const PUT_BACK: &str = "Stop the node and put the right directory back. To use these files instead, remove their `ottla-topic-*` and check the id in partition.metadata";
+/// The remedy for a directory that was created for another partition or topic.
+const PUT_BACK: &str = "Stop the node and put the right directory back. To use these files instead, remove their `ottla-topic-*` and write this topic's id to partition.metadata";
 
 #[derive(Debug, Default)]
 pub(super) struct MissingReplicas {
@@ -47,6 +50,8 @@ pub(super) struct MissingReplicas {
     replicas: Mutex<BTreeMap<TopicPartition, Vec<(usize, u64)>>>,
     /// Whether any replica had lost records at startup.
     has_found_loss: AtomicBool,
+    /// The missing replicas with a directory of their name that was being deleted at startup.
+    deleted: Mutex<BTreeSet<TopicPartition>>,
     /// The stray directories at startup, by the stem of their names.
     strays: Mutex<BTreeMap<String, Vec<PathBuf>>>,
 }
@@ -58,6 +63,10 @@ impl MissingReplicas {
 
     fn strays(&self) -> MutexGuard<'_, BTreeMap<String, Vec<PathBuf>>> {
         self.strays.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn deleted(&self) -> MutexGuard<'_, BTreeSet<TopicPartition>> {
+        self.deleted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn note_if_stray(&self, root: &Path, name: &str) {
@@ -84,11 +93,12 @@ impl MissingReplicas {
 
 impl<I: Io> Shared<I> {
     /// Finds the partitions that a checkpoint lists and `seen` lacks. `seen` includes those that
-    /// are being deleted or moved.
+    /// are being moved. A `deleted` directory explains an entry that has no topic id.
     pub(super) fn find_missing(
         &self,
         checkpoints: &[Checkpoints],
         seen: &BTreeSet<TopicPartition>,
+        deleted: &BTreeSet<TopicPartition>,
     ) {
         for (index, directory) in self.directories.iter().enumerate() {
             let checkpoints = &checkpoints[index];
@@ -102,19 +112,47 @@ impl<I: Io> Shared<I> {
                 if *name.topic == *METADATA_TOPIC || directory.was_clean && end == 0 {
                     continue;
                 }
+                if deleted.contains(&name) && checkpoints.topic_id(&name).is_none() {
+                    continue;
+                }
                 tracing::error!(
                     partition = %name, dir = %directory.path.display(), checkpointed_end = end,
                     "the partition's directory is missing; the replica is offline until it can fetch the records from a leader"
                 );
+                self.missing.deleted().extend(deleted.get(&name).cloned());
                 let number = self.retain_checkpoint(&name, index, checkpoints);
                 self.mark_missing(name, Some((index, number)));
             }
         }
     }
 
+    /// Forgets a missing replica if it was an earlier topic's, which was being deleted.
+    pub(super) fn check_deleted(&self, name: &TopicPartition, topic_id: Uuid) {
+        let was_deleted = self.missing.deleted().remove(name);
+        if was_deleted && !self.is_displaced(name, topic_id, None) {
+            self.forget_offline(name);
+        }
+    }
+
+    fn is_displaced(&self, name: &TopicPartition, topic_id: Uuid, stored: Option<Uuid>) -> bool {
+        let mut listed = self
+            .directories
+            .iter()
+            .map(|it| it.displaced().ids.get(name).copied());
+        listed.any(|it| is_displaced(topic_id, it, stored))
+    }
+
+    fn has_credible_id(&self, hosted: &HostedPartition<I>) -> bool {
+        let listed = self.listed_topic_id(&hosted.name);
+        listed.is_none_or(|it| hosted.topic.id() == Some(it)) && hosted.marking().is_consistent()
+    }
+
     /// Checks a partition that was recovered at startup.
-    pub(super) fn check_for_loss(&self, hosted: &HostedPartition<I>) {
-        if !hosted.marking().is_consistent() {
+    pub(super) fn check_for_loss(&self, hosted: &HostedPartition<I>, directory: usize) {
+        // After a crash, the checkpointed offsets may be zero although there were records.
+        let was_in_use =
+            !self.directories[directory].was_clean && self.listed_topic_id(&hosted.name).is_some();
+        if !self.has_credible_id(hosted) {
             self.missing.has_found_loss.store(true, Ordering::Relaxed);
         }
         let state = hosted.state();
@@ -125,7 +163,8 @@ impl<I: Io> Shared<I> {
             self.missing.has_found_loss.store(true, Ordering::Relaxed);
         }
         let is_metadata = *hosted.name.topic == *METADATA_TOPIC;
-        let had_records = partition.log().log_end() > 0 || partition.has_lost_records();
+        let had_records =
+            was_in_use || partition.log().log_end() > 0 || partition.has_lost_records();
         if hosted.topic == StoredTopicId::Missing && had_records && !is_metadata {
             tracing::error!(
                 partition = %hosted.name,
@@ -141,10 +180,13 @@ impl<I: Io> Shared<I> {
         let Some(stored) = hosted.topic.id().filter(|_| !self.missing.has(name)) else {
             return;
         };
-        if marking.is_missing(topic_id, stored) {
+        if marking.is_missing(topic_id, stored) || self.is_displaced(name, topic_id, Some(stored)) {
             let (fault, remedy) = match marking {
                 Marking::OtherPartition => {
                     ("the directory has another partition's files", PUT_BACK)
+                }
+                Marking::Own | Marking::Absent if !marking.is_missing(topic_id, stored) => {
+                    ("the directory is an earlier topic's", PUT_BACK)
                 }
                 _ => (
                     "partition.metadata has a damaged topic id",
@@ -156,7 +198,10 @@ impl<I: Io> Shared<I> {
                 "{fault}; the replica is offline until it can fetch the records from a leader. {remedy}"
             );
             self.mark_missing(name.clone(), None);
-        } else if !marking.is_consistent() {
+            return;
+        }
+        self.confirm_place(hosted);
+        if !marking.is_consistent() {
             let marked =
                 ownership::mark_again(&self.io, &hosted.location().dir, name, topic_id).await;
             match marked {
@@ -244,13 +289,6 @@ impl<I: Io> Shared<I> {
 }
 
 impl<I: Io> PartitionHandle<I> {
-    /// The stored topic id, or zero if the directory's marker contradicts it.
-    pub(crate) fn credible_topic_id(&self) -> Uuid {
-        let id = self.hosted.topic.id();
-        id.filter(|_| self.hosted.marking().is_consistent())
-            .unwrap_or_default()
-    }
-
     pub(crate) fn is_damaged(&self) -> bool {
         self.hosted.state().replica.is_damaged()
     }
@@ -267,6 +305,13 @@ impl<I: Io> super::PartitionHandle<I> {
 }
 
 impl<I: Io> Storage<I> {
+    /// A replica's stored topic id, or zero if another file contradicts it.
+    pub(crate) fn credible_topic_id(&self, handle: &PartitionHandle<I>) -> Uuid {
+        let id = handle.hosted.topic.id();
+        id.filter(|_| self.shared.has_credible_id(&handle.hosted))
+            .unwrap_or_default()
+    }
+
     /// The replicas whose directory is missing.
     fn missing_replicas(&self) -> Vec<TopicPartition> {
         self.shared.missing.replicas().keys().cloned().collect()

@@ -13,6 +13,7 @@
 mod checkpoints;
 mod cleaner;
 mod directory;
+mod displaced;
 mod driver;
 mod effect_executor;
 mod empty_batches;
@@ -304,6 +305,7 @@ impl<I: Io> Storage<I> {
             source,
         };
         let is_follower = matches!(leadership, Leadership::Elsewhere { .. });
+        self.shared.check_deleted(&name, topic_id);
         if self.is_replica_offline(&name) && !self.shared.missing.has(&name) {
             let resolved = Box::pin(self.shared.resolve_duplicate(&name, topic_id)).await;
             resolved.map_err(failed)?;

@@ -188,6 +188,12 @@ impl<I: Io> Storage<I> {
         !is_here && (directory == Uuid::UNASSIGNED_DIR || self.has_directory(directory))
     }
 
+    /// The id of an online log directory, if it has one.
+    pub(crate) fn directory_id(&self, path: &std::path::Path) -> Option<Uuid> {
+        let directory = self.shared.directories.iter().find(|it| it.path == path)?;
+        Some(directory.id).filter(|id| *id != Uuid::MIGRATING_DIR)
+    }
+
     fn has_directory(&self, id: Uuid) -> bool {
         self.shared.directories.iter().any(|open| open.id == id)
     }

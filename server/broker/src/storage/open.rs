@@ -270,7 +270,7 @@ impl<I: Io> Shared<I> {
         checkpoints: &[Checkpoints],
     ) -> Result<(Vec<FoundPartition>, Vec<FoundCopy>), OpenError> {
         let mut found: BTreeMap<TopicPartition, usize> = BTreeMap::new();
-        let (mut copies, mut seen) = (Vec::new(), BTreeSet::new());
+        let (mut copies, mut deleted) = (Vec::new(), BTreeSet::new());
         for (index, directory) in self.directories.iter().enumerate() {
             let failed = |source| OpenError::Io {
                 path: directory.path.clone(),
@@ -283,10 +283,11 @@ impl<I: Io> Shared<I> {
                     }
                     continue;
                 }
-                seen.extend(partition_dirs::owner(&entry.name));
+
                 match partition_dirs::parse(&entry.name) {
                     DirKind::Other => self.missing.note_if_stray(&directory.path, &entry.name),
                     DirKind::Deleted => {
+                        deleted.extend(partition_dirs::owner_of_deleted(&entry.name));
                         let dir = directory.path.join(&entry.name);
                         self.remove_after(Duration::ZERO, dir);
                     }
@@ -316,7 +317,8 @@ impl<I: Io> Shared<I> {
                 }
             }
         }
-        self.find_missing(checkpoints, &seen);
+        let seen = found.keys().chain(copies.iter().map(|it| &it.name));
+        self.find_missing(checkpoints, &seen.cloned().collect(), &deleted);
         for (index, directory) in self.directories.iter().enumerate() {
             let unopened = directory.unopened();
             let is_here = |name: &_| found.get(name) == Some(&index) || unopened.contains_key(name);
@@ -342,6 +344,8 @@ impl<I: Io> Shared<I> {
         let log_state = checkpoints.log_state(&name.topic, name.partition, false);
         let directory = &self.directories[directory];
         directory.unopened().insert(name.clone(), log_state);
+        let listed = checkpoints.topic_id(name).map(|id| (name.clone(), id));
+        directory.displaced().ids.extend(listed);
         // The partition may be opened later, so this process leaves the journal as it is.
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         directory.journal.hold(number);
@@ -389,7 +393,8 @@ impl<I: Io> Shared<I> {
             });
         }
         for (hosted, directory) in recovered {
-            self.check_for_loss(&hosted);
+            self.check_place(&hosted, directory, checkpoints).await;
+            self.check_for_loss(&hosted, directory);
             self.install(hosted, directory);
         }
         let took = self.io.now().monotonic.since(started);

@@ -55,10 +55,9 @@ pub(super) fn parse(name: &str) -> DirKind {
     partition(name).map_or(DirKind::Other, DirKind::Partition)
 }
 
-/// The partition of a directory, also if that is being moved or deleted.
-pub(super) fn owner(name: &str) -> Option<TopicPartition> {
-    let renamed = strip_id_suffix(name, DELETE).or_else(|| strip_id_suffix(name, FUTURE));
-    partition(renamed.unwrap_or(name))
+/// The partition of a directory that is being deleted.
+pub(super) fn owner_of_deleted(name: &str) -> Option<TopicPartition> {
+    strip_id_suffix(name, DELETE).and_then(partition)
 }
 
 /// The [stem](stray_stem) of a directory's name, if it is a stray one.

@@ -48,7 +48,9 @@ pub(super) fn check_marker(dir: &PartitionDir<'_>, metadata: &[u8]) -> Result<()
         .filter(|_| is_current)
         .map(|id| Marking::of(id, &name, &listed))
     {
-        Some(Marking::OtherId) => Err("its topic id is not the one in the name of `ottla-topic-*`"),
+        Some(Marking::OtherId) => Err(
+            "its topic id is not the one in the name of `ottla-topic-*`; if you changed the id on purpose, remove that file",
+        ),
         Some(Marking::OtherPartition) => Err("the directory was created for another partition"),
         _ => Ok(()),
     }

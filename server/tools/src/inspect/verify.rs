@@ -17,6 +17,7 @@ use ottla_core::log::{
     index::txn,
     missing::Gap,
     snapshot,
+    topic_ids::{self, TOPIC_IDS_FILE},
 };
 use ottla_wire::records::{BatchView, RecordIter};
 use serde_json::json;
@@ -49,10 +50,18 @@ pub(crate) struct VerifyArgs {
 }
 
 pub(crate) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
-    let mut report = Report::default();
+    let (mut report, mut places) = (Report::default(), super::places::Places::default());
     for path in &args.paths {
         let selection = Selection::of(path, args.force)?;
         let state = DirState::read(&selection, &mut report);
+        if selection.is_log_dir {
+            let parse = |bytes: &[u8]| topic_ids::parse(bytes).ok_or("its checksum does not match");
+            let listed = parse_file(&selection.log_dir, TOPIC_IDS_FILE, parse, &mut report);
+            let mut listed = listed.ok().flatten().unwrap_or_default();
+            // Kafka and earlier releases maintain only the checkpoint.
+            listed.retain(|name, _| state.recovery_points.contains_key(name));
+            places.add(&selection, listed);
+        }
         let bar = match std::io::stderr().is_terminal() {
             true => ProgressBar::new(selection.partitions.len() as u64),
             false => ProgressBar::hidden(),
@@ -66,6 +75,7 @@ pub(crate) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
         }
         bar.finish_and_clear();
     }
+    places.check(&mut report);
     match args.json {
         true => tool::print_json(&json!(report))?,
         false => report.print()?,

@@ -14,7 +14,10 @@ use ottla_core::{
         offline::{JournalRecovery, OfflineReplay, OfflineStep},
         recovery::{Replayer, unjournaled_end},
     },
-    log::checkpoint::{self, Offsets},
+    log::{
+        checkpoint::{self, Offsets},
+        topic_ids::{self, TOPIC_IDS_FILE, TopicIds},
+    },
     partition::TopicPartition,
 };
 use ottla_io::{Disk, Io, disk::Entry};
@@ -45,7 +48,7 @@ pub async fn recover_journal<I: Io>(
     let is_guard_whole = has_guard_dir && ottla_core::journal::guard::is_in(&properties);
     let contents = replay::read(disk, log_dir).await?;
     let points = read_points(disk, log_dir).await?;
-    let mut absent = absent(&points, &entries);
+    let mut absent = absent(io, log_dir, &points, &entries).await?;
     absent.retain(|_| entries.iter().any(|it| it.name == JOURNAL_FILE));
     let mut machine = OfflineReplay::new(contents, points, accepts_loss);
     for entry in entries.iter().filter(|it| it.is_dir) {
@@ -130,13 +133,33 @@ async fn write_points(disk: &impl Disk, log_dir: &Path, points: &Offsets) -> io:
     disk.replace(&log_dir.join(RECOVERY_POINT), contents).await
 }
 
-/// The checkpointed partitions that have no directory.
-fn absent(points: &Offsets, entries: &[Entry]) -> Vec<TopicPartition> {
-    let owners = entries
-        .iter()
-        .filter_map(|it| partition_dirs::owner(&it.name));
-    let present: BTreeSet<_> = owners.collect();
+/// The checkpointed partitions that have no directory, or only an earlier topic's.
+async fn absent<I: Io>(
+    io: &I,
+    log_dir: &Path,
+    points: &Offsets,
+    entries: &[Entry],
+) -> io::Result<Vec<TopicPartition>> {
+    let ids = match io.disk().read(&log_dir.join(TOPIC_IDS_FILE)).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => TopicIds::new(),
+        read => topic_ids::parse(&read?).unwrap_or_default(),
+    };
+    let mut present = BTreeSet::new();
+    for entry in entries {
+        let owner = match partition_dirs::parse(&entry.name) {
+            DirKind::Partition(name) | DirKind::Future(name) => Some(name),
+            _ => partition_dirs::owner_of_deleted(&entry.name),
+        };
+        let Some(name) = owner else { continue };
+        let stored = recovery::identity_in(io, &log_dir.join(&entry.name))
+            .await
+            .id();
+        let listed = ids.get(&(name.topic.to_string(), name.partition));
+        if listed.zip(stored).is_none_or(|(listed, it)| *listed == it) {
+            present.insert(name);
+        }
+    }
     let listed = points.keys().filter(|(topic, _)| topic != METADATA_TOPIC);
     let listed = listed.map(|(topic, index)| TopicPartition::new(topic.as_str(), *index));
-    listed.filter(|it| !present.contains(it)).collect()
+    Ok(listed.filter(|it| !present.contains(it)).collect())
 }

@@ -190,3 +190,51 @@ fn follower_keeps_the_files_of_another_partition_as_stray_and_starts_empty() {
         assert!(entries.iter().any(|it| it.name.ends_with("-stray")));
     });
 }
+
+#[test]
+fn directory_of_an_earlier_topic_does_not_hide_that_the_replica_is_missing() {
+    let deleted = "orders-0.0123456789abcdef0123456789abcdef-delete";
+    for (in_place, is_recreated) in [
+        ("orders-0", false),
+        (deleted, false),
+        ("orders-0", true),
+        (deleted, true),
+    ] {
+        run(move |io, dir| async move {
+            let start = |dir: &Path| Storage::open(io.clone(), settings(dir));
+            let (config, role) = (PartitionConfig::default, || Leadership::alone(0));
+            for (dir, id) in [
+                (dir.join("earlier"), Uuid::from_parts(8, 8)),
+                (dir.clone(), TOPIC),
+            ] {
+                let storage = start(&dir).await.unwrap();
+                append(&storage.create(name(), id, config(), 0).await.unwrap(), "a").await;
+                storage.shutdown().await;
+            }
+            io.disk()
+                .remove_dir_all(&dir.join("data/orders-0"))
+                .await
+                .unwrap();
+            io.disk()
+                .rename(
+                    &dir.join("earlier/data/orders-0"),
+                    &dir.join("data").join(in_place),
+                )
+                .await
+                .unwrap();
+            let id = if is_recreated {
+                Uuid::from_parts(9, 9)
+            } else {
+                TOPIC
+            };
+            for _ in 0..2 {
+                let storage = start(&dir).await.unwrap();
+                match storage.open_replica(name(), id, config(), role()).await {
+                    Err(CreateError::Lost { .. }) => assert!(!is_recreated),
+                    opened => assert!(is_recreated && opened.unwrap().log_end() == 0),
+                }
+                storage.shutdown().await;
+            }
+        });
+    }
+}

@@ -218,3 +218,40 @@ fn replica_without_both_token_files_is_offline_until_one_is_put_back() {
         assert_eq!(restart_without_tail(&io, &dir).await, VALUES);
     });
 }
+
+#[test]
+fn journal_stays_while_its_partition_is_in_another_log_directory() {
+    run(|io, dir| async move {
+        fill_and_crash(&io, &dir).await;
+        let mut both = settings(&dir);
+        let properties = io
+            .disk()
+            .read(&dir.join("data/meta.properties"))
+            .await
+            .unwrap();
+        let cluster = ottla_core::log::checkpoint::parse_meta_properties(&properties)
+            .unwrap()
+            .cluster_id;
+        crate::storage::format_directory(&io, &dir.join("other"), &both, &cluster)
+            .await
+            .unwrap();
+        both.log_dirs.push(dir.join("other"));
+        let [own, other] = ["data/orders-0", "other/orders-0"].map(|it| dir.join(it));
+        io.disk().rename(&own, &other).await.unwrap();
+        for _ in 0..2 {
+            let storage = Storage::open(io.clone(), both.clone()).await.unwrap();
+            assert_eq!(storage.replicas_without_files(), [name()]);
+            _ = storage
+                .open_replica(
+                    name(),
+                    TOPIC,
+                    PartitionConfig::default(),
+                    Leadership::alone(0),
+                )
+                .await;
+            storage.shutdown().await;
+        }
+        io.disk().rename(&other, &own).await.unwrap();
+        assert_eq!(restart_without_tail(&io, &dir).await, VALUES);
+    });
+}
