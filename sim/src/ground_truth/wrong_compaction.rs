@@ -323,7 +323,14 @@ impl Models {
             }
 
             model.clock_spread = cluster.clocks.spread();
-            model.start = model.start.max(handle.earliest_offset().unwrap_or(0));
+            let start = handle.earliest_offset().unwrap_or(0);
+            let was_observed =
+                model.replicas.contains_key(&id) && !model.unobserved_since.contains_key(&id);
+            if was_observed && start > model.end.max(model.start) {
+                // One step can commit records and expire them. Their files may be gone already.
+                _ = model.extend(disk, dir, start.min(offsets.high_watermark), now);
+            }
+            model.start = model.start.max(start);
             let committed_at = model.unobserved_since.remove(&id).unwrap_or(now);
             let state = (offsets.high_watermark, handle.size());
             if std::mem::replace(&mut model.replicas.entry(id).or_default().0, state) == state {
