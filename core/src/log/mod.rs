@@ -32,6 +32,8 @@ pub mod missing;
 pub mod moving;
 #[doc(hidden)]
 pub mod ownership;
+#[doc(hidden)]
+pub mod placement;
 mod producers;
 pub mod read;
 mod recovery;

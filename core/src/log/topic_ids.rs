@@ -3,12 +3,7 @@
 //! Kafka's checkpoints name a topic only by its name, so the directory of an earlier topic could
 //! pass for the listed replica. This file is written before them. It has a version byte; the id,
 //! the partition, the name's length (one byte) and the name of each replica; and a checksum.
-//!
-//! | a listed replica has | the current topic has the listed id | it has another one |
-//! | --- | --- | --- |
-//! | a directory with the listed id | the replica opens | the directory is stray |
-//! | a directory with another id | the replica is missing | that id decides |
-//! | only a directory that is being deleted | the replica is missing | the replica is new |
+//! [`super::placement`] has the rules that use it.
 
 use alloc::{collections::BTreeMap, string::String};
 
@@ -21,13 +16,6 @@ const VERSION: u8 = 1;
 
 /// The entries, by topic name and partition.
 pub type TopicIds = BTreeMap<(String, i32), Uuid>;
-
-/// Whether this node has had a replica of `topic`, and lacks it now. `stored` is the id of the
-/// directory with its name, if there is one.
-#[must_use]
-pub fn is_displaced(topic: Uuid, listed: Option<Uuid>, stored: Option<Uuid>) -> bool {
-    listed == Some(topic) && stored != listed
-}
 
 /// Encodes the file. A name is part of a directory's name, so its length fits into a byte.
 #[must_use]
@@ -73,16 +61,6 @@ mod tests {
             let mut file = file.to_vec();
             file[at / 8] ^= 1 << (at % 8);
             assert_eq!(parse(&file), None);
-        }
-    }
-
-    #[test]
-    fn only_the_listed_topic_can_be_displaced() {
-        let [topic, other] = [1, 2].map(|it| Uuid([it; 16]));
-        for (stored, expected) in [(None, true), (Some(other), true), (Some(topic), false)] {
-            assert_eq!(is_displaced(topic, Some(topic), stored), expected);
-            assert!(!is_displaced(topic, Some(other), stored));
-            assert!(!is_displaced(topic, None, stored));
         }
     }
 

@@ -10,6 +10,7 @@ use ottla_core::{
     log::{
         checkpoint::{self, Offsets},
         confirmed::{self, CONFIRMED_FILE, Confirmed, ConfirmedOffsets},
+        placement::Entry,
         topic_ids::TopicIds,
     },
     partition::TopicPartition,
@@ -36,7 +37,7 @@ pub(super) struct Checkpoints {
     log_starts: Offsets,
     high_watermarks: Offsets,
     first_dirty_offsets: Offsets,
-    topic_ids: TopicIds,
+    topic_ids: Option<TopicIds>,
     pub(super) confirmed: Arc<ConfirmedOffsets>,
 }
 
@@ -61,10 +62,20 @@ impl Checkpoints {
         keys.map(|(topic, partition)| TopicPartition::new(topic.as_str(), *partition))
     }
 
+    pub(super) fn entry(&self, name: &TopicPartition) -> Entry {
+        let state = self.log_state(&name.topic, name.partition, false);
+        let key = (name.topic.to_string(), name.partition);
+        Entry {
+            has_ids: self.topic_ids.is_some(),
+            id: self.topic_ids.as_ref().and_then(|it| it.get(&key).copied()),
+            end: state.recovery_point.max(state.high_watermark),
+        }
+    }
+
     pub(super) fn topic_id(&self, name: &TopicPartition) -> Option<Uuid> {
-        self.topic_ids
-            .get(&(name.topic.to_string(), name.partition))
-            .copied()
+        self.entry(name)
+            .listed()
+            .filter(|_| *name.topic != *METADATA_TOPIC)
     }
 
     /// A partition's checkpointed offsets. Without an entry, recovery checks the whole log.

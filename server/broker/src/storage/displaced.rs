@@ -10,7 +10,10 @@ use std::{
 
 use bytes::Bytes;
 use ottla_core::{
-    log::topic_ids::{self, TOPIC_IDS_FILE, TopicIds},
+    log::{
+        placement::{Found, may_list},
+        topic_ids::{self, TOPIC_IDS_FILE, TopicIds},
+    },
     partition::TopicPartition,
 };
 use ottla_io::{Disk, Io};
@@ -39,17 +42,18 @@ impl<I: Io> Directory<I> {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) async fn read_topic_ids(&self, io: &I) -> Result<TopicIds, OpenError> {
+    pub(super) async fn read_topic_ids(&self, io: &I) -> Result<Option<TopicIds>, OpenError> {
         let path = self.path.join(TOPIC_IDS_FILE);
         let file = match io.disk().read(&path).await {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                topic_ids::format(&TopicIds::new())
+                self.displaced().written = topic_ids::format(&TopicIds::new());
+                return Ok(None);
             }
             read => read.map_err(|source| OpenError::Io { path, source })?,
         };
         let ids = topic_ids::parse(&file);
         self.displaced().written = file;
-        Ok(ids.unwrap_or_default())
+        Ok(ids)
     }
 
     /// Writes `ottla-topics` if an entry has changed. The caller holds the checkpoint lock.
@@ -98,12 +102,14 @@ impl<I: Io> Shared<I> {
                 .displaced()
                 .ids
                 .insert(name.clone(), id);
-            let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-            self.directories[at].journal.hold(number);
-            self.directories[at]
-                .displaced()
-                .holds
-                .insert(name.clone(), number);
+            if self.found(hosted).displaces_listed() {
+                let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+                self.directories[at].journal.hold(number);
+                self.directories[at]
+                    .displaced()
+                    .holds
+                    .insert(name.clone(), number);
+            }
         }
         let location = hosted.location();
         if !location.journal.is_lost(location.number) {
@@ -135,11 +141,25 @@ impl<I: Io> Shared<I> {
         }
     }
 
-    /// The id under which a replica is listed, unless its open directory has that id.
-    pub(super) fn listed_topic_id(&self, name: &TopicPartition) -> Option<Uuid> {
+    /// The ids under which a replica is listed, unless its open directory has them.
+    fn listed_ids(&self, name: &TopicPartition) -> impl Iterator<Item = Uuid> {
         self.directories
             .iter()
-            .find_map(|it| it.displaced().ids.get(name).copied())
+            .filter_map(move |it| it.displaced().ids.get(name).copied())
+    }
+
+    /// One of those ids that may stand for `topic`.
+    pub(super) fn listed_as(&self, name: &TopicPartition, topic: Uuid) -> Option<Uuid> {
+        self.listed_ids(name).find(|it| may_list(*it, topic))
+    }
+
+    pub(super) fn found(&self, hosted: &HostedPartition<I>) -> Found {
+        let listed = self.listed_ids(&hosted.name).next();
+        Found {
+            listed,
+            stored: hosted.topic.id(),
+            marking: *hosted.marking(),
+        }
     }
 
     /// Drops what was kept for a replica, once its directory is known to be the right one.

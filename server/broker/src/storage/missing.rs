@@ -21,7 +21,7 @@ use ottla_core::{
     controller::{LogReport, LogReports},
     log::{
         ownership::{Marking, may_belong_to},
-        topic_ids::is_displaced,
+        placement::{Found, Mismatch},
     },
     partition::{LossAlert, TopicPartition},
     replica::leaderless::Leaderless,
@@ -93,7 +93,7 @@ impl MissingReplicas {
 
 impl<I: Io> Shared<I> {
     /// Finds the partitions that a checkpoint lists and `seen` lacks. `seen` includes those that
-    /// are being moved. A `deleted` directory explains an entry that has no topic id.
+    /// are being moved.
     pub(super) fn find_missing(
         &self,
         checkpoints: &[Checkpoints],
@@ -107,16 +107,14 @@ impl<I: Io> Shared<I> {
                 .filter(|it| !seen.contains(it))
                 .collect::<BTreeSet<_>>()
             {
-                let state = checkpoints.log_state(&name.topic, name.partition, false);
-                let end = state.recovery_point.max(state.high_watermark);
-                if *name.topic == *METADATA_TOPIC || directory.was_clean && end == 0 {
-                    continue;
-                }
-                if deleted.contains(&name) && checkpoints.topic_id(&name).is_none() {
+                let entry = checkpoints.entry(&name);
+                if *name.topic == *METADATA_TOPIC
+                    || !entry.is_missed(directory.was_clean, deleted.contains(&name))
+                {
                     continue;
                 }
                 tracing::error!(
-                    partition = %name, dir = %directory.path.display(), checkpointed_end = end,
+                    partition = %name, dir = %directory.path.display(), checkpointed_end = entry.end,
                     "the partition's directory is missing; the replica is offline until it can fetch the records from a leader"
                 );
                 self.missing.deleted().extend(deleted.get(&name).cloned());
@@ -129,30 +127,15 @@ impl<I: Io> Shared<I> {
     /// Forgets a missing replica if it was an earlier topic's, which was being deleted.
     pub(super) fn check_deleted(&self, name: &TopicPartition, topic_id: Uuid) {
         let was_deleted = self.missing.deleted().remove(name);
-        if was_deleted && !self.is_displaced(name, topic_id, None) {
+        if was_deleted && self.listed_as(name, topic_id).is_none() {
             self.forget_offline(name);
         }
     }
 
-    fn is_displaced(&self, name: &TopicPartition, topic_id: Uuid, stored: Option<Uuid>) -> bool {
-        let mut listed = self
-            .directories
-            .iter()
-            .map(|it| it.displaced().ids.get(name).copied());
-        listed.any(|it| is_displaced(topic_id, it, stored))
-    }
-
-    fn has_credible_id(&self, hosted: &HostedPartition<I>) -> bool {
-        let listed = self.listed_topic_id(&hosted.name);
-        listed.is_none_or(|it| hosted.topic.id() == Some(it)) && hosted.marking().is_consistent()
-    }
-
     /// Checks a partition that was recovered at startup.
     pub(super) fn check_for_loss(&self, hosted: &HostedPartition<I>, directory: usize) {
-        // After a crash, the checkpointed offsets may be zero although there were records.
-        let was_in_use =
-            !self.directories[directory].was_clean && self.listed_topic_id(&hosted.name).is_some();
-        if !self.has_credible_id(hosted) {
+        let found = self.found(hosted);
+        if found.is_contradicted() {
             self.missing.has_found_loss.store(true, Ordering::Relaxed);
         }
         let state = hosted.state();
@@ -163,9 +146,9 @@ impl<I: Io> Shared<I> {
             self.missing.has_found_loss.store(true, Ordering::Relaxed);
         }
         let is_metadata = *hosted.name.topic == *METADATA_TOPIC;
-        let had_records =
-            was_in_use || partition.log().log_end() > 0 || partition.has_lost_records();
-        if hosted.topic == StoredTopicId::Missing && had_records && !is_metadata {
+        let had_records = partition.log().log_end() > 0 || partition.has_lost_records();
+        let was_in_use = found.was_in_use(self.directories[directory].was_clean, had_records);
+        if hosted.topic == StoredTopicId::Missing && was_in_use && !is_metadata {
             tracing::error!(
                 partition = %hosted.name,
                 "partition.metadata is missing; the replica is offline until it can fetch the records from a leader. {REWRITE_TOPIC_ID}"
@@ -176,19 +159,21 @@ impl<I: Io> Shared<I> {
 
     /// Marks a replica as missing if it has a wrong topic id or another partition's files.
     pub(super) async fn check_topic_id(&self, hosted: &HostedPartition<I>, topic_id: Uuid) {
-        let (name, marking) = (&hosted.name, *hosted.marking());
-        let Some(stored) = hosted.topic.id().filter(|_| !self.missing.has(name)) else {
-            return;
+        let name = &hosted.name;
+        let found = Found {
+            listed: self.listed_as(name, topic_id),
+            ..self.found(hosted)
         };
-        if marking.is_missing(topic_id, stored) || self.is_displaced(name, topic_id, Some(stored)) {
-            let (fault, remedy) = match marking {
-                Marking::OtherPartition => {
+        if found.stored.is_none() || self.missing.has(name) {
+            return;
+        }
+        if let Some(mismatch) = found.mismatch(topic_id) {
+            let (fault, remedy) = match mismatch {
+                Mismatch::OtherPartition => {
                     ("the directory has another partition's files", PUT_BACK)
                 }
-                Marking::Own | Marking::Absent if !marking.is_missing(topic_id, stored) => {
-                    ("the directory is an earlier topic's", PUT_BACK)
-                }
-                _ => (
+                Mismatch::EarlierTopic => ("the directory is an earlier topic's", PUT_BACK),
+                Mismatch::DamagedId => (
                     "partition.metadata has a damaged topic id",
                     REWRITE_TOPIC_ID,
                 ),
@@ -201,7 +186,7 @@ impl<I: Io> Shared<I> {
             return;
         }
         self.confirm_place(hosted);
-        if !marking.is_consistent() {
+        if !found.marking.is_consistent() {
             let marked =
                 ownership::mark_again(&self.io, &hosted.location().dir, name, topic_id).await;
             match marked {
@@ -305,10 +290,11 @@ impl<I: Io> super::PartitionHandle<I> {
 }
 
 impl<I: Io> Storage<I> {
-    /// A replica's stored topic id, or zero if another file contradicts it.
+    /// A replica's stored topic id, or zero if it must be checked against the current one.
     pub(crate) fn credible_topic_id(&self, handle: &PartitionHandle<I>) -> Uuid {
-        let id = handle.hosted.topic.id();
-        id.filter(|_| self.shared.has_credible_id(&handle.hosted))
+        self.shared
+            .found(&handle.hosted)
+            .credible_id()
             .unwrap_or_default()
     }
 

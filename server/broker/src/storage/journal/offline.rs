@@ -16,6 +16,7 @@ use ottla_core::{
     },
     log::{
         checkpoint::{self, Offsets},
+        placement::may_list,
         topic_ids::{self, TOPIC_IDS_FILE, TopicIds},
     },
     partition::TopicPartition,
@@ -155,7 +156,10 @@ async fn absent<I: Io>(
             .await
             .id();
         let listed = ids.get(&(name.topic.to_string(), name.partition));
-        if listed.zip(stored).is_none_or(|(listed, it)| *listed == it) {
+        if listed
+            .zip(stored)
+            .is_none_or(|(listed, it)| may_list(*listed, it))
+        {
             present.insert(name);
         }
     }

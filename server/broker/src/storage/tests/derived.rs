@@ -194,11 +194,13 @@ fn follower_keeps_the_files_of_another_partition_as_stray_and_starts_empty() {
 #[test]
 fn directory_of_an_earlier_topic_does_not_hide_that_the_replica_is_missing() {
     let deleted = "orders-0.0123456789abcdef0123456789abcdef-delete";
-    for (in_place, is_recreated) in [
-        ("orders-0", false),
-        (deleted, false),
-        ("orders-0", true),
-        (deleted, true),
+    for (in_place, is_recreated, has_ids) in [
+        ("orders-0", false, true),
+        (deleted, false, true),
+        ("orders-0", true, true),
+        (deleted, true, true),
+        ("orders-0", false, false),
+        (deleted, false, false),
     ] {
         run(move |io, dir| async move {
             let start = |dir: &Path| Storage::open(io.clone(), settings(dir));
@@ -222,6 +224,12 @@ fn directory_of_an_earlier_topic_does_not_hide_that_the_replica_is_missing() {
                 )
                 .await
                 .unwrap();
+            if !has_ids {
+                io.disk()
+                    .remove_file(&dir.join("data/ottla-topics"))
+                    .await
+                    .unwrap();
+            }
             let id = if is_recreated {
                 Uuid::from_parts(9, 9)
             } else {

@@ -1,0 +1,169 @@
+//! Whether the directory with a replica's name is that replica, and whether it may start empty.
+//!
+//! A log directory [lists](super::topic_ids) each checkpointed replica under its topic id. The
+//! checkpoints of Kafka and of earlier releases have no ids, so their entries may be any topic's.
+//! A [marker](super::ownership) that contradicts the directory takes precedence over this table.
+//!
+//! | the replica has | listed under the current or an unknown id | under another id, or not at all |
+//! | --- | --- | --- |
+//! | a directory with the current id | it opens | it opens |
+//! | a directory with another id | it is missing | that one is stray; the replica is new |
+//! | only a directory that is being deleted | it is missing | it is new |
+//! | no directory | it is missing | it is missing, if a checkpoint has it |
+
+use ottla_wire::Uuid;
+
+use super::ownership::Marking;
+
+/// Listed for an entry whose topic is unknown, until the metadata confirms its directory.
+pub const UNKNOWN_TOPIC: Uuid = Uuid([0; 16]);
+
+/// What a log directory's checkpoints say about a replica.
+#[derive(Clone, Copy, Debug)]
+pub struct Entry {
+    /// Whether there is a valid `ottla-topics`. A deletion removes its entry there first.
+    pub has_ids: bool,
+    /// The replica's id in that file.
+    pub id: Option<Uuid>,
+    /// The highest checkpointed offset. After a crash it may be zero although there were records.
+    pub end: i64,
+}
+
+impl Entry {
+    /// The id under which the replica is listed.
+    #[must_use]
+    pub fn listed(self) -> Option<Uuid> {
+        self.id
+            .or((!self.has_ids && self.end > 0).then_some(UNKNOWN_TOPIC))
+    }
+
+    /// Whether records may be lost if the replica has no directory, or one that `is_deleted`.
+    #[must_use]
+    pub fn is_missed(self, was_clean: bool, is_deleted: bool) -> bool {
+        (self.end > 0 || !was_clean) && (self.listed().is_some() || !is_deleted)
+    }
+}
+
+/// Whether an entry with the `listed` id may be that of `topic`.
+#[must_use]
+pub fn may_list(listed: Uuid, topic: Uuid) -> bool {
+    listed == topic || listed == UNKNOWN_TOPIC
+}
+
+/// A directory that has a replica's name.
+#[derive(Clone, Copy, Debug)]
+pub struct Found {
+    /// The id under which the replica is listed.
+    pub listed: Option<Uuid>,
+    /// The id in `partition.metadata`.
+    pub stored: Option<Uuid>,
+    /// What the markers say about that id.
+    pub marking: Marking,
+}
+
+/// Why a replica can neither use its directory nor start empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mismatch {
+    /// The files are another partition's.
+    OtherPartition,
+    /// `partition.metadata` has changed.
+    DamagedId,
+    /// An earlier topic's directory has taken the replica's place.
+    EarlierTopic,
+}
+
+impl Found {
+    /// Whether the listed replica is another one. Its journal must be kept until it is back.
+    #[must_use]
+    pub fn displaces_listed(self) -> bool {
+        self.listed
+            .is_some_and(|it| it != UNKNOWN_TOPIC && self.stored != Some(it))
+    }
+
+    /// Whether another file contradicts the stored id, which makes the broker's restart unclean.
+    #[must_use]
+    pub fn is_contradicted(self) -> bool {
+        self.displaces_listed() || !self.marking.is_consistent()
+    }
+
+    /// The stored id, if it alone may decide that the directory is stray.
+    #[must_use]
+    pub fn credible_id(self) -> Option<Uuid> {
+        self.stored
+            .filter(|_| !self.is_contradicted() && self.listed != Some(UNKNOWN_TOPIC))
+    }
+
+    /// Whether a directory without `partition.metadata` is more than an interrupted creation.
+    #[must_use]
+    pub fn was_in_use(self, was_clean: bool, had_records: bool) -> bool {
+        had_records || !was_clean && self.listed.is_some()
+    }
+
+    /// Checks a directory that has an id against the current `topic`.
+    #[must_use]
+    pub fn mismatch(self, topic: Uuid) -> Option<Mismatch> {
+        let stored = self.stored?;
+        if !self.marking.may_recover() {
+            Some(Mismatch::OtherPartition)
+        } else if self.marking.is_missing(topic, stored) {
+            Some(Mismatch::DamagedId)
+        } else {
+            (stored != topic && may_list(self.listed?, topic)).then_some(Mismatch::EarlierTopic)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::sample::select;
+
+    use super::*;
+
+    const MARKINGS: &[Marking] = &[
+        Marking::Own,
+        Marking::Absent,
+        Marking::OtherId,
+        Marking::OtherPartition,
+    ];
+
+    fn id(byte: u8) -> Uuid {
+        Uuid([byte; 16])
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn replica_with_checkpointed_records_never_starts_empty(
+            [has_ids, was_clean, is_deleted] in proptest::array::uniform3(proptest::bool::ANY),
+            marking in select(MARKINGS),
+        ) {
+            let entry = Entry { has_ids, id: has_ids.then_some(id(1)), end: 7 };
+            assert!(entry.is_missed(was_clean, is_deleted));
+            assert!(may_list(entry.listed().unwrap(), id(1)));
+            let found = Found { listed: entry.listed(), stored: Some(id(2)), marking };
+            assert!(found.mismatch(id(1)).is_some() && found.credible_id().is_none());
+        }
+
+        #[test]
+        fn untouched_directory_opens_cleanly_and_yields_to_a_later_topic(
+            has_ids in proptest::bool::ANY,
+            end in 0..2_i64,
+            marking in select(&MARKINGS[..2]),
+        ) {
+            let entry = Entry { has_ids, id: has_ids.then_some(id(1)), end };
+            let found = Found { listed: entry.listed(), stored: Some(id(1)), marking };
+            assert!(found.mismatch(id(1)).is_none() && !found.is_contradicted());
+            assert_eq!(found.mismatch(id(2)).is_none(), has_ids || end == 0);
+        }
+    }
+
+    #[test]
+    fn interrupted_deletion_and_empty_log_are_not_missed() {
+        let entry = |end| Entry {
+            has_ids: true,
+            id: None,
+            end,
+        };
+        assert!(!entry(7).is_missed(false, true) && entry(7).is_missed(true, false));
+        assert!(!entry(0).is_missed(true, false) && entry(0).is_missed(false, false));
+    }
+}
