@@ -135,7 +135,12 @@ fn damage_is_located_and_the_other_batches_are_still_read() {
     );
     damage("meta.properties", &|it| it.clear(), "meta.properties");
     assert_eq!(storage(&node, "verify missing").0, 1);
-    fs::remove_dir_all(node.dir.path().join("t-0")).unwrap();
+    let stray = "t-0.0123456789abcdef0123456789abcdef-stray";
+    fs::write(node.dir.path().join(&times), []).unwrap();
+    fs::rename(node.dir.path().join("t-0"), node.dir.path().join(stray)).unwrap();
+    let report = storage(&node, "verify .").1;
+    assert!(!report.contains("lacks the largest timestamp"), "{report}");
+    fs::remove_dir_all(node.dir.path().join(stray)).unwrap();
     let report = storage(&node, "verify .").1;
     assert!(report.contains("its directory is missing"), "{report}");
 }

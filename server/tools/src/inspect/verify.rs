@@ -214,7 +214,8 @@ impl<'a> Check<'a> {
         Self {
             dir,
             report,
-            was_stopped_cleanly: state.was_stopped_cleanly,
+            // A shutdown does not close a stray directory, which may be older than the last crash.
+            was_stopped_cleanly: state.was_stopped_cleanly && !name.ends_with("-stray"),
             recovery_point,
             durable_end: recovery_point.max(offset(&state.high_watermarks).unwrap_or(0)),
             next_offset: None,
