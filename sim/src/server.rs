@@ -173,6 +173,7 @@ struct State {
     /// The number of recovery truncations recorded so far.
     truncations: u32,
     is_formatted: bool,
+    is_marked_current: bool,
     /// Whether another machine has had this node's id. One of the two may then exit.
     has_copy: bool,
     /// The flight recording before the last power loss, which tears most of it.
@@ -345,6 +346,29 @@ impl Server {
         );
     }
 
+    pub(crate) fn mark_current_at_each_start(&self) {
+        self.with(|state| state.is_marked_current = true);
+    }
+
+    /// For an initial voter of a dynamic quorum, whether its disk has a directory of the voter set.
+    pub(crate) fn has_voter_directory(&self) -> Option<bool> {
+        let InitialVoters::Named(voters) = &self.format_options.as_ref()?.voters else {
+            return None;
+        };
+        let disk = self.node.disk();
+        let mut files = disk
+            .paths()
+            .into_iter()
+            .filter(|it| it.0.ends_with("meta.properties"));
+        Some(files.any(|(path, _)| {
+            let contents = disk.contents(std::path::Path::new(&path));
+            let text = String::from_utf8_lossy(&contents);
+            voters
+                .iter()
+                .any(|it| text.contains(&it.key.directory_id.to_string()))
+        }))
+    }
+
     async fn start_broker(
         &self,
         io: SimIo,
@@ -365,6 +389,10 @@ impl Server {
             let formatted = format::format(&io, &settings, "simulated", format_options, true).await;
             formatted.map_err(|error| error.to_string())?;
             self.with(|state| state.is_formatted = true);
+        }
+        if self.with(|state| state.is_marked_current) {
+            let marked = format::mark_restored(&io, &settings, false).await;
+            marked.map_err(|error| error.to_string())?;
         }
         let started = Broker::start(io, settings).await;
         started.map_err(|error| error.to_string())

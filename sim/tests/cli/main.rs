@@ -171,6 +171,11 @@ fn trigger_starts_its_fault_or_is_reported_with_its_line() {
     let (status, text) = dir.sim(&["replay", &dir.file("fires.toml", AIMED)]);
     assert_eq!(status, Some(0), "{text}");
     assert!(text.contains("response:Produce triggers power-loss"));
+    // The node is down when the workload's duration ends.
+    let outage = "[[faults]]\nat = '500ms'\nfault = 'pause'\nnode = 'broker'\nduration = '2s'\n";
+    let late = AIMED.replace("at = '0s'", "at = '1s'") + outage;
+    let (status, text) = dir.sim(&["run", &dir.file("late.toml", &late)]);
+    assert_eq!(status, Some(0), "{text}");
     // A single node sends no Vote.
     let never = AIMED.replace("response:Produce", "request:Vote");
     let (status, text) = dir.sim(&["run", &dir.file("never.toml", &never)]);
@@ -178,6 +183,36 @@ fn trigger_starts_its_fault_or_is_reported_with_its_line() {
     assert!(text.contains("unfired_trigger: line 12: "), "{text}");
     let optional = never.replace("skip = 2", "optional = true");
     let (status, text) = dir.sim(&["run", &dir.file("optional.toml", &optional)]);
+    assert_eq!(status, Some(0), "{text}");
+}
+
+#[test]
+fn untrusting_quorum_continues_without_a_voter_that_lost_its_disk() {
+    let scenario = "\
+[cluster]
+brokers = 1
+controllers = 3
+voters = 0
+dynamic_quorum = true
+config = { 'ottla.metadata.log.trusted' = 'false' }
+[[topics]]
+name = 'events'
+partitions = 1
+[workload]
+producers = 1
+consumers = 1
+duration = '2s'
+[[faults]]
+at = '1s'
+fault = 'wipe'
+node = 'controller2'
+[[faults]]
+at = '1s'
+fault = 'kill'
+node = 'controller1'
+";
+    let dir = TestDir::new("lost-voter");
+    let (status, text) = dir.sim(&["run", &dir.file("lost.toml", scenario)]);
     assert_eq!(status, Some(0), "{text}");
 }
 

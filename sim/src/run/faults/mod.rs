@@ -13,6 +13,7 @@ mod disk_full;
 mod firewall;
 mod half_open;
 mod io_errors;
+mod lost_voter;
 mod messages;
 mod meters;
 mod misdirect;

@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl Harness {
-    /// Injects a fault whose `at` has come. A trigger may fire until `end`.
+    /// Injects a fault whose `at` has come. The workload is scheduled to `end`.
     pub(in crate::run) async fn inject_when_due(&self, fault: Fault, end: u64) {
         let occurrence = match &fault.when {
             None => None,
@@ -55,6 +55,10 @@ impl Harness {
     async fn wait_for(&self, trigger: &Trigger, fault: &Fault, end: u64) -> Option<Occurrence> {
         let (clock, recorder) = (self.world().clock(), self.world().recorder());
         let (event, fired) = (trigger.event, probes::arm(trigger.event, trigger.skip));
+        // The cluster may still be recovering from an earlier fault, so the workload waits for a
+        // required trigger, for at most its own duration.
+        let overtime = self.workload().duration.0 * u32::from(!trigger.optional);
+        let end = end + overtime.as_nanos() as u64;
         if let Either::Left((Ok(occurrence), _)) = select(fired, clock.sleep_until(end)).await {
             recorder.record(
                 occurrence.node,

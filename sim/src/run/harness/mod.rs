@@ -483,6 +483,7 @@ impl Harness {
         // Wait for every fault to end first, so that none takes effect after healing.
         join_all(tasks).await;
         self.heal();
+        self.continue_without_lost_voter().await;
         self.restore_offline_log_dirs().await;
     }
 
