@@ -26,21 +26,37 @@ pub struct Entry {
     /// The replica's id in that file.
     pub id: Option<Uuid>,
     /// The highest checkpointed offset. After a crash it may be zero although there were records.
-    pub end: i64,
+    pub end: Option<i64>,
+    /// Whether the log directory was shut down cleanly.
+    pub was_clean: bool,
 }
 
 impl Entry {
+    fn may_have_records(self) -> bool {
+        self.end.is_some_and(|end| end > 0 || !self.was_clean)
+    }
+
     /// The id under which the replica is listed.
     #[must_use]
     pub fn listed(self) -> Option<Uuid> {
         self.id
-            .or((!self.has_ids && self.end > 0).then_some(UNKNOWN_TOPIC))
+            .or((!self.has_ids && self.may_have_records()).then_some(UNKNOWN_TOPIC))
     }
 
     /// Whether records may be lost if the replica has no directory, or one that `is_deleted`.
     #[must_use]
-    pub fn is_missed(self, was_clean: bool, is_deleted: bool) -> bool {
-        (self.end > 0 || !was_clean) && (self.listed().is_some() || !is_deleted)
+    pub fn is_missed(self, is_deleted: bool) -> bool {
+        self.may_have_records() && (self.listed().is_some() || !is_deleted)
+    }
+
+    /// Whether a directory with the `stored` id counts as the replica's, in a tool that has no
+    /// metadata.
+    #[must_use]
+    pub fn accepts(self, stored: Option<Uuid>, is_deleted: bool) -> bool {
+        match self.listed() {
+            Some(listed) if listed == UNKNOWN_TOPIC => !is_deleted,
+            listed => listed.zip(stored).is_none_or(|(listed, it)| listed == it),
+        }
     }
 }
 
@@ -73,9 +89,14 @@ pub enum Mismatch {
 }
 
 impl Found {
-    /// Whether the listed replica is another one. Its journal must be kept until it is back.
+    /// Whether the journal must be kept, because it may have the records of a listed replica that
+    /// is not this one.
     #[must_use]
-    pub fn displaces_listed(self) -> bool {
+    pub fn keeps_journal(self, was_clean: bool) -> bool {
+        self.displaces_listed() || self.listed == Some(UNKNOWN_TOPIC) && !was_clean
+    }
+
+    fn displaces_listed(self) -> bool {
         self.listed
             .is_some_and(|it| it != UNKNOWN_TOPIC && self.stored != Some(it))
     }
@@ -132,15 +153,18 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn replica_with_checkpointed_records_never_starts_empty(
+        fn replica_that_may_have_had_records_never_starts_empty(
+            end in 0..2_i64,
             [has_ids, was_clean, is_deleted] in proptest::array::uniform3(proptest::bool::ANY),
             marking in select(MARKINGS),
         ) {
-            let entry = Entry { has_ids, id: has_ids.then_some(id(1)), end: 7 };
-            assert!(entry.is_missed(was_clean, is_deleted));
+            let end = Some(end + i64::from(was_clean));
+            let entry = Entry { has_ids, id: has_ids.then_some(id(1)), end, was_clean };
+            assert!(entry.is_missed(is_deleted) && !entry.accepts(Some(id(2)), true));
             assert!(may_list(entry.listed().unwrap(), id(1)));
             let found = Found { listed: entry.listed(), stored: Some(id(2)), marking };
             assert!(found.mismatch(id(1)).is_some() && found.credible_id().is_none());
+            assert!(was_clean || found.keeps_journal(was_clean));
         }
 
         #[test]
@@ -149,21 +173,24 @@ mod tests {
             end in 0..2_i64,
             marking in select(&MARKINGS[..2]),
         ) {
-            let entry = Entry { has_ids, id: has_ids.then_some(id(1)), end };
+            let listed = has_ids.then_some(id(1));
+            let entry = Entry { has_ids, id: listed, end: Some(end), was_clean: true };
             let found = Found { listed: entry.listed(), stored: Some(id(1)), marking };
             assert!(found.mismatch(id(1)).is_none() && !found.is_contradicted());
+            assert!(entry.accepts(found.stored, false) && !found.keeps_journal(true));
             assert_eq!(found.mismatch(id(2)).is_none(), has_ids || end == 0);
         }
     }
 
     #[test]
     fn interrupted_deletion_and_empty_log_are_not_missed() {
-        let entry = |end| Entry {
+        let entry = |end, was_clean| Entry {
             has_ids: true,
             id: None,
-            end,
+            end: Some(end),
+            was_clean,
         };
-        assert!(!entry(7).is_missed(false, true) && entry(7).is_missed(true, false));
-        assert!(!entry(0).is_missed(true, false) && entry(0).is_missed(false, false));
+        assert!(!entry(7, false).is_missed(true) && entry(7, true).is_missed(false));
+        assert!(!entry(0, true).is_missed(false) && entry(0, false).is_missed(false));
     }
 }

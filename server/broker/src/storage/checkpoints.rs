@@ -50,30 +50,35 @@ pub(super) enum CheckpointFiles {
 }
 
 impl Checkpoints {
-    /// The partitions that have an entry. A partition may appear more than once.
-    pub(super) fn names(&self) -> impl Iterator<Item = TopicPartition> {
-        let files = [
+    fn files(&self) -> [&Offsets; 4] {
+        [
             &self.recovery_points,
             &self.log_starts,
             &self.high_watermarks,
             &self.first_dirty_offsets,
-        ];
-        let keys = files.into_iter().flat_map(|offsets| offsets.keys());
+        ]
+    }
+
+    /// The partitions that have an entry. A partition may appear more than once.
+    pub(super) fn names(&self) -> impl Iterator<Item = TopicPartition> {
+        let keys = self.files().into_iter().flat_map(|offsets| offsets.keys());
         keys.map(|(topic, partition)| TopicPartition::new(topic.as_str(), *partition))
     }
 
-    pub(super) fn entry(&self, name: &TopicPartition) -> Entry {
+    pub(super) fn entry(&self, name: &TopicPartition, was_clean: bool) -> Entry {
         let state = self.log_state(&name.topic, name.partition, false);
         let key = (name.topic.to_string(), name.partition);
+        let has_entry = self.files().iter().any(|it| it.contains_key(&key));
         Entry {
             has_ids: self.topic_ids.is_some(),
             id: self.topic_ids.as_ref().and_then(|it| it.get(&key).copied()),
-            end: state.recovery_point.max(state.high_watermark),
+            end: has_entry.then_some(state.recovery_point.max(state.high_watermark)),
+            was_clean,
         }
     }
 
-    pub(super) fn topic_id(&self, name: &TopicPartition) -> Option<Uuid> {
-        self.entry(name)
+    pub(super) fn topic_id(&self, name: &TopicPartition, was_clean: bool) -> Option<Uuid> {
+        self.entry(name, was_clean)
             .listed()
             .filter(|_| *name.topic != *METADATA_TOPIC)
     }

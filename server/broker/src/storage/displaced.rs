@@ -94,15 +94,16 @@ impl<I: Io> Shared<I> {
         checkpoints: &[Checkpoints],
     ) {
         let name = &hosted.name;
+        let was_clean = |at: usize| self.directories[at].was_clean;
         let listed = std::iter::once(index)
             .chain(0..checkpoints.len())
-            .find_map(|at| Some((at, checkpoints[at].topic_id(name)?)));
+            .find_map(|at| Some((at, checkpoints[at].topic_id(name, was_clean(at))?)));
         if let Some((at, id)) = listed.filter(|it| hosted.topic.id() != Some(it.1)) {
             self.directories[index]
                 .displaced()
                 .ids
                 .insert(name.clone(), id);
-            if self.found(hosted).displaces_listed() {
+            if self.found(hosted).keeps_journal(was_clean(at)) {
                 let number = self.next_number.fetch_add(1, Ordering::Relaxed);
                 self.directories[at].journal.hold(number);
                 self.directories[at]

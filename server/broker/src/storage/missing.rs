@@ -107,10 +107,8 @@ impl<I: Io> Shared<I> {
                 .filter(|it| !seen.contains(it))
                 .collect::<BTreeSet<_>>()
             {
-                let entry = checkpoints.entry(&name);
-                if *name.topic == *METADATA_TOPIC
-                    || !entry.is_missed(directory.was_clean, deleted.contains(&name))
-                {
+                let entry = checkpoints.entry(&name, directory.was_clean);
+                if *name.topic == *METADATA_TOPIC || !entry.is_missed(deleted.contains(&name)) {
                     continue;
                 }
                 tracing::error!(

@@ -344,7 +344,9 @@ impl<I: Io> Shared<I> {
         let log_state = checkpoints.log_state(&name.topic, name.partition, false);
         let directory = &self.directories[directory];
         directory.unopened().insert(name.clone(), log_state);
-        let listed = checkpoints.topic_id(name).map(|id| (name.clone(), id));
+        let listed = checkpoints
+            .topic_id(name, directory.was_clean)
+            .map(|id| (name.clone(), id));
         directory.displaced().ids.extend(listed);
         // The partition may be opened later, so this process leaves the journal as it is.
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);

@@ -16,8 +16,8 @@ use ottla_core::{
     },
     log::{
         checkpoint::{self, Offsets},
-        placement::may_list,
-        topic_ids::{self, TOPIC_IDS_FILE, TopicIds},
+        placement,
+        topic_ids::{self, TOPIC_IDS_FILE},
     },
     partition::TopicPartition,
 };
@@ -142,24 +142,27 @@ async fn absent<I: Io>(
     entries: &[Entry],
 ) -> io::Result<Vec<TopicPartition>> {
     let ids = match io.disk().read(&log_dir.join(TOPIC_IDS_FILE)).await {
-        Err(error) if error.kind() == ErrorKind::NotFound => TopicIds::new(),
-        read => topic_ids::parse(&read?).unwrap_or_default(),
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        read => topic_ids::parse(&read?),
     };
     let mut present = BTreeSet::new();
     for entry in entries {
-        let owner = match partition_dirs::parse(&entry.name) {
-            DirKind::Partition(name) | DirKind::Future(name) => Some(name),
-            _ => partition_dirs::owner_of_deleted(&entry.name),
+        let (owner, is_deleted) = match partition_dirs::parse(&entry.name) {
+            DirKind::Partition(name) | DirKind::Future(name) => (Some(name), false),
+            _ => (partition_dirs::owner_of_deleted(&entry.name), true),
         };
         let Some(name) = owner else { continue };
         let stored = recovery::identity_in(io, &log_dir.join(&entry.name))
             .await
             .id();
-        let listed = ids.get(&(name.topic.to_string(), name.partition));
-        if listed
-            .zip(stored)
-            .is_none_or(|(listed, it)| may_list(*listed, it))
-        {
+        let key = (name.topic.to_string(), name.partition);
+        let listed = placement::Entry {
+            has_ids: ids.is_some(),
+            id: ids.as_ref().and_then(|it| it.get(&key).copied()),
+            end: points.get(&key).copied(),
+            was_clean: false,
+        };
+        if listed.accepts(stored, is_deleted) {
             present.insert(name);
         }
     }

@@ -255,3 +255,67 @@ fn journal_stays_while_its_partition_is_in_another_log_directory() {
         assert_eq!(restart_without_tail(&io, &dir).await, VALUES);
     });
 }
+
+/// A crash of a release without `ottla-topics`, before any checkpoint had an offset above 0.
+async fn crash_without_topic_ids(io: &RealIo, dir: &Path) {
+    fill_and_crash(io, dir).await;
+    _ = io.disk().remove_file(&dir.join("data/ottla-topics")).await;
+    for file in ["recovery-point", "replication"] {
+        let path = dir.join(format!("data/{file}-offset-checkpoint"));
+        io.disk()
+            .replace(&path, "0\n1\norders 0 0\n".into())
+            .await
+            .unwrap();
+    }
+}
+
+#[test]
+fn earlier_topic_neither_hides_a_crashed_replica_nor_releases_its_journal() {
+    for place in [
+        "orders-0",
+        "orders-0.0123456789abcdef0123456789abcdef-delete",
+    ] {
+        run(move |io, dir| async move {
+            let (disk, config) = (io.disk(), PartitionConfig::default);
+            let earlier = open(&io, &dir.join("earlier")).await;
+            earlier
+                .create(name(), Uuid::from_parts(8, 8), config(), 0)
+                .await
+                .unwrap();
+            earlier.shutdown().await;
+            crash_without_topic_ids(&io, &dir).await;
+            let [own, saved, other] =
+                ["data/orders-0", "saved", "earlier/data/orders-0"].map(|it| dir.join(it));
+            disk.rename(&own, &saved).await.unwrap();
+            disk.rename(&other, &dir.join("data").join(place))
+                .await
+                .unwrap();
+            for _ in 0..2 {
+                let storage = open(&io, &dir).await;
+                let opened = storage.open_replica(name(), TOPIC, config(), Leadership::alone(0));
+                assert!(matches!(opened.await, Err(CreateError::Lost { .. })));
+                storage.shutdown().await;
+            }
+            _ = disk.remove_dir_all(&own).await;
+            disk.rename(&saved, &own).await.unwrap();
+            assert_eq!(restart_without_tail(&io, &dir).await, VALUES);
+        });
+    }
+}
+
+#[test]
+fn journal_of_an_earlier_release_is_removed_once_the_topic_id_is_confirmed() {
+    run(|io, dir| async move {
+        crash_without_topic_ids(&io, &dir).await;
+        let (storage, config) = (open(&io, &dir).await, PartitionConfig::default());
+        let opened = storage.open_replica(name(), TOPIC, config, Leadership::alone(0));
+        assert_eq!(append(&opened.await.unwrap(), "g").await, 6);
+        storage.shutdown().await;
+        assert!(
+            io.disk()
+                .metadata(&dir.join("data").join(JOURNAL_FILE))
+                .await
+                .is_err()
+        );
+    });
+}
