@@ -150,6 +150,55 @@ impl Found {
     }
 }
 
+/// The topic id in a directory's `partition.metadata`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoredTopicId {
+    /// The file is valid.
+    Topic(Uuid),
+    /// The file is missing, as after an interrupted creation.
+    Missing,
+    /// The file cannot be read or parsed.
+    Unreadable,
+}
+
+impl StoredTopicId {
+    /// The id in a valid file.
+    #[must_use]
+    pub fn id(self) -> Option<Uuid> {
+        match self {
+            Self::Topic(id) => Some(id),
+            Self::Missing | Self::Unreadable => None,
+        }
+    }
+}
+
+/// What becomes of a directory whose name is in several log directories. The replica is offline
+/// while more than one stays.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Duplicate {
+    /// It may be the replica, and no other is left.
+    Stays,
+    /// It is stray if it never had records. A failed disk may hold a partly created replica that
+    /// was then created on another disk.
+    StaysIfUsed,
+    /// It belongs to an earlier topic.
+    Stray,
+}
+
+impl Duplicate {
+    /// `is_last` says that all other directories of that name were stray.
+    #[must_use]
+    pub fn of(stored: StoredTopicId, marking: Marking, topic: Uuid, is_last: bool) -> Self {
+        match stored {
+            StoredTopicId::Topic(id) if id != topic && !marking.is_missing(topic, id) => {
+                Self::Stray
+            }
+            StoredTopicId::Topic(_) | StoredTopicId::Unreadable if is_last => Self::Stays,
+            _ => Self::StaysIfUsed,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::sample::select;
@@ -168,6 +217,20 @@ mod tests {
     }
 
     proptest::proptest! {
+        #[test]
+        fn used_duplicate_is_stray_only_with_the_credible_id_of_another_topic(
+            marking in select(MARKINGS),
+            is_last: bool,
+        ) {
+            let of = |stored| Duplicate::of(stored, marking, id(1), is_last);
+            let own = if is_last { Duplicate::Stays } else { Duplicate::StaysIfUsed };
+            let other = if marking.is_consistent() { Duplicate::Stray } else { own };
+            assert_eq!(of(StoredTopicId::Topic(id(1))), own);
+            assert_eq!(of(StoredTopicId::Unreadable), own);
+            assert_eq!(of(StoredTopicId::Missing), Duplicate::StaysIfUsed);
+            assert_eq!(of(StoredTopicId::Topic(id(2))), other);
+        }
+
         #[test]
         fn replica_that_may_have_had_records_never_starts_empty(
             end in 0..2_i64,

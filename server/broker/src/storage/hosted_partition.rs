@@ -5,6 +5,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak, atomic::AtomicI32},
 };
 
+pub(super) use ottla_core::log::placement::StoredTopicId;
 use ottla_core::partition::{TransactionInput, Verification};
 use ottla_core::{
     limits::CACHED_READ_POSITIONS_MAX,
@@ -45,25 +46,6 @@ pub(super) struct HostedPartition<I: Io> {
     pub(super) traffic: OnceLock<Arc<TopicTraffic>>,
     /// While this is positive, the broker's lease does not prove that the replica leads.
     pub(super) lease_suspensions: AtomicI32,
-}
-
-/// The topic id in the directory's `partition.metadata`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StoredTopicId {
-    Topic(Uuid),
-    /// The file is missing: the creation of the directory did not finish.
-    Missing,
-    /// The file cannot be read or parsed.
-    Unreadable,
-}
-
-impl StoredTopicId {
-    pub(super) fn id(self) -> Option<Uuid> {
-        match self {
-            Self::Topic(id) => Some(id),
-            Self::Missing | Self::Unreadable => None,
-        }
-    }
 }
 
 /// The state machine of a hosted partition, and the work and callers that wait on it.

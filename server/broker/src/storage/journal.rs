@@ -18,6 +18,7 @@ use ottla_core::{
     journal::{
         Contents, FrameWrite, GUARD_DIR, JOURNAL_FILE, Job, Journal, PartitionId, RELEASED_FILE,
         Release,
+        guard::Guard,
         recovery::{Replayer, Step},
     },
     log::{FileName, Listed},
@@ -63,15 +64,8 @@ struct State {
     /// Wakes the task of each partition that has a token.
     wakeups: BTreeMap<PartitionId, Arc<Notify>>,
     is_stopped: bool,
-    /// Whether any part of the guard may exist.
-    is_guarded: bool,
-    /// Whether both parts of the guard exist, so that no other program has changed a log.
-    is_guard_whole: bool,
+    guard: Guard,
     has_create_failed: bool,
-    /// Whether startup found only one of the file and its guard, and no token to explain that.
-    is_unexplained: bool,
-    /// Whether startup found the file and no part of the guard, as commit cb0bf6a7 leaves it.
-    was_unguarded: bool,
 }
 
 impl DirectoryJournal {
@@ -83,11 +77,8 @@ impl DirectoryJournal {
                 machine: Journal::new(bytes),
                 wakeups: BTreeMap::new(),
                 is_stopped: false,
-                is_guarded: ottla_core::journal::guard::is_in(properties),
-                is_guard_whole: false,
+                guard: Guard::new(properties),
                 has_create_failed: false,
-                is_unexplained: false,
-                was_unguarded: false,
             }),
             frame_due: Notify::new(),
             frame_written: Notify::new(),
@@ -104,40 +95,35 @@ impl DirectoryJournal {
     pub(super) async fn inspect(&self, disk: &impl Disk) -> io::Result<bool> {
         let entries = disk.list(&self.dir).await?;
         let has = |name: &str| entries.iter().any(|it| it.name == name);
-        let mut state = self.state();
-        state.is_guard_whole = state.is_guarded && has(GUARD_DIR);
-        state.is_guarded |= has(GUARD_DIR);
-        state.is_unexplained = has(GUARD_DIR) != has(JOURNAL_FILE);
-        state.was_unguarded = has(JOURNAL_FILE) && !state.is_guarded;
+        (self.state().guard).on_listed(has(GUARD_DIR), has(JOURNAL_FILE));
         Ok(has(GUARD_DIR))
     }
 
     /// Warns if the journal was bypassed. Called when the partitions are recovered.
     pub(super) async fn on_recovered(&self, disk: &impl Disk) {
-        if self.state().is_unexplained {
+        if self.state().guard.is_unexplained() {
             tracing::warn!(
                 dir = %self.dir.display(),
                 "a journal was in use, but no partition refers to it. That is harmless after `ottla storage recover`, or if the broker crashed while it created or deleted the journal; if files were removed or Kafka has run here since a power loss, acknowledged records may be lost"
             );
         }
-        if self.state().was_unguarded {
-            // The guard explains the file to the next start, and prevents a clean shutdown while a
-            // replica holds the journal.
-            self.state().is_guarded = true;
+        if self.state().guard.on_recovered() {
             _ = disk.create_dir_all(&self.dir.join(GUARD_DIR)).await;
         }
     }
 
     /// Whether the guard exists, in which case the directory is not clean.
     pub(super) fn is_guarded(&self) -> bool {
-        self.state().is_guarded
+        self.state().guard.may_exist()
     }
 
     /// Begins the replay of the partition with these files.
     pub(super) fn replayer<'a>(&self, dir: &'a Path, files: &'a [Listed]) -> Replayer<'a> {
         let mut state = self.state();
-        let replayer = Replayer::new(name_of(dir), files, state.is_guard_whole);
-        state.is_unexplained &= !replayer.has_tokens();
+        let replayer = Replayer::new(name_of(dir), files, state.guard.is_whole());
+        if replayer.has_tokens() {
+            state.guard.on_token_found();
+        }
         replayer
     }
 
@@ -155,9 +141,9 @@ impl DirectoryJournal {
     /// Replaces the previous process's file, which no partition needs any more.
     async fn create<I: Io>(&self, io: &I) -> io::Result<u64> {
         let disk = io.disk();
-        self.state().is_guarded = true;
+        self.state().guard.begin_create();
         let plain_len = guard::create(disk, &self.dir).await?;
-        self.state().is_guard_whole = true;
+        self.state().guard.on_created();
         let file = disk
             .open(&self.dir.join(JOURNAL_FILE), OpenMode::Create)
             .await?;
@@ -179,7 +165,7 @@ impl DirectoryJournal {
             let created = properties.zip(self.created.get().copied());
             guard::remove(io.disk(), &self.dir, created).await?;
         }
-        self.state().is_guarded = false;
+        self.state().guard.on_deleted();
         Ok(())
     }
 

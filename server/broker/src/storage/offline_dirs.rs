@@ -12,13 +12,13 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use ottla_core::{partition::TopicPartition, replica::CheckpointedState};
+use ottla_core::{
+    log::placement::Duplicate, partition::TopicPartition, replica::CheckpointedState,
+};
 use ottla_io::Io;
 use ottla_wire::Uuid;
 
-use super::{
-    OpenError, Shared, Storage, directory::Directory, hosted_partition::StoredTopicId, recovery,
-};
+use super::{OpenError, Shared, Storage, directory::Directory, recovery};
 
 /// The offline log directories and their replicas.
 #[derive(Debug, Default)]
@@ -111,18 +111,12 @@ impl<I: Io> Shared<I> {
             let location = self.location(name, index);
             let (identity, marking) =
                 super::ownership::identify(&self.io, &location.dir, name).await;
-            // A copy with an unreadable topic id may belong to this topic.
-            let is_own = [StoredTopicId::Topic(topic_id), StoredTopicId::Unreadable]
-                .contains(&identity)
-                || identity
-                    .id()
-                    .is_some_and(|it| marking.is_missing(topic_id, it));
-            // A failed disk may hold a partly created replica that was then created on another
-            // disk.
-            let may_be_own = is_own || identity == StoredTopicId::Missing;
-            if is_own && remaining == 1
-                || may_be_own && recovery::was_used(&self.io, &location.dir).await?
-            {
+            let stays = match Duplicate::of(identity, marking, topic_id, remaining == 1) {
+                Duplicate::Stays => true,
+                Duplicate::StaysIfUsed => recovery::was_used(&self.io, &location.dir).await?,
+                Duplicate::Stray => false,
+            };
+            if stays {
                 matching.push((index, log_state));
             } else {
                 self.rename_as_stray_in(index, name).await?;
