@@ -20,7 +20,7 @@ use super::{Decision, RequestError, check_count};
 use crate::metadata::{MetadataImage, PartitionImage};
 
 /// A cluster and its restored backup may each add a partition with the same topic id and index.
-/// Tiered storage takes the records of epoch 0 to be the same in all copies of a cluster.
+/// Only a leader in epoch 0 accepts writes after a take-over without reading tiered storage first.
 const ADDED_PARTITION_LEADER_EPOCH: i32 = 1;
 
 impl ClusterView<'_> {

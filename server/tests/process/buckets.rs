@@ -204,13 +204,15 @@ fn with_remote_record(dir: &Path) -> Process {
     upload_record(dir, node)
 }
 
+fn produce(dir: &Path, node: &Process, record: &str) {
+    fs::write(dir.join("input"), record).unwrap();
+    let input = fs::File::open(dir.join("input")).unwrap();
+    let produced = tool(node, "produce t").stdin(input).output().unwrap();
+    assert!(produced.status.success(), "{produced:?}");
+}
+
 fn upload_record(dir: &Path, node: Process) -> Process {
-    for offset in 0..2 {
-        fs::write(dir.join("input"), record(offset)).unwrap();
-        let input = fs::File::open(dir.join("input")).unwrap();
-        let produced = tool(&node, "produce t").stdin(input).output().unwrap();
-        assert!(produced.status.success(), "{produced:?}");
-    }
+    (0..2).for_each(|it| produce(dir, &node, &record(it)));
     let first = node.data.join("t-0/00000000000000000000.log");
     until("local retention", || !first.exists());
     node
@@ -273,12 +275,16 @@ fn take_over_names_a_topic_that_was_tiered_after_the_backup() {
     // Topic `t` is not in the first request.
     (0..9).for_each(|it| succeed(&node, &format!("topic create plain{it} -p 1")));
     succeed(&node, CREATE);
+    produce(dir.path(), &node, &record(7));
     assert!(node.terminate().success());
     let copied = Command::new("cp").arg("-a").args([&data, &copy]).status();
     assert!(copied.unwrap().success());
     let node = start(&data);
     succeed(&node, enable);
-    assert!(upload_record(dir.path(), node).terminate().success());
+    let node = upload_record(dir.path(), node);
+    let second = data.join("t-0/00000000000000000001.log");
+    until("local retention", || !second.exists());
+    assert!(node.terminate().success());
     fs::rename(
         dir.path().join("data-remote"),
         dir.path().join("copy-remote"),
@@ -297,8 +303,8 @@ fn take_over_names_a_topic_that_was_tiered_after_the_backup() {
     succeed(&node, "tiered take-over --yes");
     until("the take-over", || run("cluster health").status.success());
     assert_eq!(
-        run("consume t --from-beginning -n 1").stdout,
-        record(0).as_bytes()
+        run("consume t --from-beginning -n 2").stdout,
+        [record(7), record(0)].concat().as_bytes()
     );
 }
 

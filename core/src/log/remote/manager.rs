@@ -8,6 +8,7 @@ use super::{
     Entry, Found, Inspected, Inspection, Manifest, RemoteMode, RemoteSegment, SegmentId, Stop,
     Upload,
     claim::Access,
+    compare::{Compared, Overlap},
     session::{Start, Verdict},
     sweep::Sweep,
 };
@@ -60,6 +61,8 @@ pub enum Action {
     /// Restart the local log at the second offset, if it still ends at the first. There is no
     /// result.
     Advance(i64, i64),
+    /// Compare these local and remote records.
+    Compare(Box<Overlap>),
 }
 
 /// The result of an [`Action`].
@@ -84,6 +87,8 @@ pub enum Input {
     Recorded,
     /// The object's contents, or `None` if it is missing or incomplete.
     Inspected(Option<Inspected>),
+    /// The end of the equal batches.
+    Compared(Box<Overlap>, i64),
 }
 
 #[derive(Debug)]
@@ -107,7 +112,7 @@ enum State {
 ///
 /// | state | event | next state |
 /// | --- | --- | --- |
-/// | Unloaded | `Found` | Starting, which may list and inspect objects (`session.rs`) |
+/// | Unloaded | `Found` | Starting, which may list, inspect and compare objects (`session.rs`) |
 /// | Starting | tiering must stop | Unloaded |
 /// | Starting | a session can start | Announcing it in the ledger, then Committing |
 /// | Owner | there are uploaded or expired segments | Committing |
@@ -138,6 +143,7 @@ pub struct RemoteLogManager {
     stored_end: Option<i64>,
     /// Objects are read once, however often the start of a session is repeated.
     inspected: BTreeMap<SegmentId, Inspected>,
+    compared: Compared,
 }
 
 impl RemoteLogManager {
@@ -160,6 +166,7 @@ impl RemoteLogManager {
             lagging_end: None,
             stored_end: None,
             inspected: BTreeMap::new(),
+            compared: Compared::default(),
         }
     }
 
@@ -343,9 +350,13 @@ impl RemoteLogManager {
                 }
                 self.state = State::Starting(start);
             }
+            (state @ State::Starting(_), Input::Compared(overlap, end)) => {
+                self.compared.insert(&overlap, end);
+                self.state = state;
+            }
             (State::Announcing(next), Input::Recorded) => self.state = State::Announced(next),
             (State::Committing(it), Input::Committed) | (State::Committed(it), Input::Recorded) => {
-                self.inspected.clear();
+                (self.inspected, self.compared) = Default::default();
                 if !self.has_ledger {
                     (self.entry.log_start, self.entry.end) = (it.log_start, it.end());
                 }
@@ -357,17 +368,7 @@ impl RemoteLogManager {
                 };
             }
             (State::Owner(manifest), input) => {
-                match input {
-                    Input::Listed(names) => {
-                        self.garbage = self.sweep.select(now, names, (&manifest, &self.entry));
-                    }
-                    Input::Failed => {
-                        // The next listing finds them again, so they do not block uploads.
-                        self.garbage.clear();
-                        self.sweep.hasten(now);
-                    }
-                    _ => {}
-                }
+                self.on_swept(now, &manifest, input);
                 self.state = State::Owner(manifest);
             }
             (state, _) => {
@@ -376,6 +377,20 @@ impl RemoteLogManager {
                 }
                 self.sweep.hasten(now);
             }
+        }
+    }
+
+    fn on_swept(&mut self, now: Instant, manifest: &Manifest, input: Input) {
+        match input {
+            Input::Listed(names) => {
+                self.garbage = self.sweep.select(now, names, (manifest, &self.entry));
+            }
+            Input::Failed => {
+                // The next listing finds them again, so they do not block uploads.
+                self.garbage.clear();
+                self.sweep.hasten(now);
+            }
+            _ => {}
         }
     }
 
@@ -408,6 +423,11 @@ impl RemoteLogManager {
             self.state = State::Starting(start);
             return Action::List;
         }
+        if let Some(overlap) = start.next_overlap(&self.compared, local.log) {
+            self.state = State::Starting(start);
+            return Action::Compare(Box::new(overlap));
+        }
+        self.compared.forget_unequal();
         match start.finish(local) {
             Verdict::Stop {
                 stop,

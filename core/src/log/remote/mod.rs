@@ -26,6 +26,7 @@ pub mod changes;
 pub mod check;
 #[doc(hidden)]
 pub mod claim;
+mod compare;
 mod config;
 mod copy;
 #[doc(hidden)]
@@ -60,6 +61,7 @@ pub use self::{
 };
 #[doc(hidden)]
 pub use self::{
+    compare::{CompareStep, Comparison, Overlap},
     entry::Entry,
     inspect::{Inspected, Inspection},
     pace::Pace,

@@ -8,6 +8,7 @@
 //! | the manifest is missing or outdated | adopt the objects that it lacks | the same, and those beyond the ledger's end |
 //! | a store that had no owner has nothing of the partition | | stop, except with `--accept-loss` |
 //! | uploaded records are in no object | stop | with `--accept-loss`, continue with a gap |
+//! | the ledger does not know the manifest | | compare the records (`compare.rs`) |
 //! | the leader's log is a prefix of the remote one | continue after the remote records | the same |
 //! | the leader has other records than the store | stop, except after an unclean election | with `--accept-loss`, truncate the remote log; with `--keep-store`, continue after it |
 //! | an earlier truncation has removed the records before its local log | restore their objects (`lineage.rs`) | |
@@ -18,6 +19,7 @@ use core::ops::Range;
 use super::{
     Entry, Inspected, LocalLog, Manifest, RemoteMode, SegmentId, Stop,
     claim::{Access, Terms},
+    compare::{Compared, Overlap},
     entry::EVERYTHING,
     lineage::Lineage,
     names,
@@ -89,6 +91,8 @@ pub(super) struct Start {
     tail_session: u32,
     /// The search for truncated records, which follows that for missing ones.
     lineage: Option<Lineage>,
+    /// The end of the equal records, if they had to be compared.
+    equal_end: Option<i64>,
 }
 
 impl Start {
@@ -111,8 +115,7 @@ impl Start {
             entry = Entry {
                 version: entry.version,
                 generation: entry.generation,
-                // All copies share epoch 0: a restart ends it, and added partitions skip it.
-                leader_epoch: 0,
+
                 sessions: manifest.sessions,
                 end: if is_absent { log.log_start() } else { 0 },
                 ..Entry::default()
@@ -155,6 +158,7 @@ impl Start {
             tail_start: None,
             tail_session: 0,
             lineage: None,
+            equal_end: None,
             is_absent,
             entry,
             manifest,
@@ -278,6 +282,16 @@ impl Start {
         self.gaps = self.manifest.gaps(self.needed_end).collect();
     }
 
+    /// The next records to compare, once all objects are adopted.
+    pub(super) fn next_overlap(&mut self, compared: &Compared, log: &Log) -> Option<Overlap> {
+        if self.is_recorded || !self.is_take_over() {
+            return None;
+        }
+        let (end, next) = compared.equal_end(&self.manifest, log);
+        self.equal_end = Some(end);
+        next
+    }
+
     /// Keeps the tail only if the leader lacks its records. Otherwise it consists of uncommitted
     /// uploads, which their writer may be deleting.
     fn keep_tail_if_needed(&mut self, log: &Log) {
@@ -301,8 +315,8 @@ impl Start {
             .filter(|_| self.is_take_over());
         let own = epochs.find(|it| it.epoch > self.entry.leader_epoch);
         let end = self.manifest.divergence(log);
-        own.map_or(end, |it| it.start_offset.min(end))
-            .max(self.own_start)
+        let own = self.equal_end.or(own.map(|it| it.start_offset));
+        own.map_or(end, |it| it.min(end)).max(self.own_start)
     }
 
     /// Uploads start again at the first missing object whose records are still on the disk.

@@ -4,7 +4,7 @@ use super::{Input, RemoteLogManager, State};
 use crate::probe::{self, Machine, input_kinds};
 
 input_kinds!(Input, "NextAction" {
-    Loaded Committed Uploaded Deleted Listed Failed Found Recorded Inspected
+    Loaded Committed Uploaded Deleted Listed Failed Found Recorded Inspected Compared
 });
 
 pub(crate) static MACHINE: Machine = Machine {

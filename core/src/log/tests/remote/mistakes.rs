@@ -11,7 +11,7 @@ use super::*;
 use crate::{
     controller::Request,
     log::remote::{
-        Found, RemoteConfig, Stop,
+        CompareStep, Comparison, Found, Overlap, RemoteConfig, Stop,
         changes::{self, Change},
         claim::{self, Access, Intent, Obstacle, Owner, Step, Terms},
         deleted::{self, DeletedTopics, Outcome},
@@ -182,8 +182,23 @@ impl Cluster {
                 assert!(!it.supply(store.objects[&it.name()].clone()));
                 Input::Inspected(it.finish(fixture.now))
             }
+            Action::Compare(it) => Input::Compared(it.clone(), compare(&it, fixture, store)),
             _ => Input::Listed(store.objects.keys().cloned().collect()),
         }
+    }
+}
+
+fn compare(overlap: &Overlap, fixture: &Fixture, store: &Store) -> i64 {
+    let (mut comparison, mut read) = (Comparison::new(overlap), None);
+    let object = store.objects.get(&overlap.name());
+    loop {
+        read = Some(match comparison.step(read) {
+            CompareStep::ReadLocal(request) => fixture.disk.read(&request),
+            CompareStep::ReadRemote(at) => object
+                .map(|it| it.slice(at.start as usize..at.end as usize))
+                .unwrap_or_default(),
+            CompareStep::Done(end) => return end,
+        });
     }
 }
 

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     io,
+    ops::Range,
     pin::pin,
     sync::{Arc, Weak},
     time::Duration,
@@ -15,15 +16,16 @@ use futures_util::{
 };
 use ottla_core::{
     log::remote::{
-        Action, Corrupt, Entry, Found, Input, Inspected, Inspection, Manifest, PartitionKey,
-        RemoteLogManager, RemoteSegment, Restore, RestoreStep, Stop, Upload,
+        Action, CompareStep, Comparison, Corrupt, Entry, Found, Input, Inspected, Inspection,
+        Manifest, Overlap, PartitionKey, RemoteLogManager, RemoteSegment, Restore, RestoreStep,
+        Stop, Upload,
         changes::Change,
         claim::{Access, Claim, Intent},
         names,
     },
     partition::{self, RemoteInput, RemoteTask},
 };
-use ottla_io::{Io, Task, objects::Version};
+use ottla_io::{File as _, Io, OpenMode, Task, objects::Version};
 use tokio::sync::Notify;
 
 use super::{Operation, Remote, upload::upload_all};
@@ -389,6 +391,10 @@ impl<I: Io> Job<I> {
                 Input::Recorded
             }
             Action::Inspect(inspection) => Input::Inspected(self.inspect(*inspection).await?),
+            Action::Compare(overlap) => {
+                let equal_end = self.compare(&overlap).await?;
+                Input::Compared(overlap, equal_end)
+            }
             Action::Commit(manifest) => {
                 self.check_owner().await?;
                 let name = names::in_partition(self.key, names::MANIFEST);
@@ -417,27 +423,54 @@ impl<I: Io> Job<I> {
             .ok_or_else(|| io::ErrorKind::PermissionDenied.into())
     }
 
+    /// `None` if the object is missing.
+    async fn read_object(&self, object: &str, range: Range<u64>) -> io::Result<Option<Bytes>> {
+        let remote = &self.remote;
+        let bytes = match remote.store.get_range(object, range).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => read?,
+        };
+        remote
+            .throttle(
+                &remote.fetch_throttle,
+                |it| it.fetch_bytes_per_second,
+                bytes.len() as u64,
+            )
+            .await;
+        Ok(Some(bytes))
+    }
+
     async fn inspect(&self, mut inspection: Inspection) -> io::Result<Option<Inspected>> {
-        let (remote, object) = (
-            &self.remote,
-            names::in_partition(self.key, &inspection.name()),
-        );
+        let object = names::in_partition(self.key, &inspection.name());
         tracing::warn!(partition = %self.partition.name(), object, "the manifest is missing or outdated; reading an object that it lacks");
-        loop {
-            let bytes = match remote.store.get_range(&object, inspection.range()).await {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-                read => read?,
-            };
-            remote
-                .throttle(
-                    &remote.fetch_throttle,
-                    |it| it.fetch_bytes_per_second,
-                    bytes.len() as u64,
-                )
-                .await;
+        while let Some(bytes) = self.read_object(&object, inspection.range()).await? {
             if !inspection.supply(bytes) {
-                return Ok(inspection.finish(remote.io.now().wall));
+                return Ok(inspection.finish(self.remote.io.now().wall));
             }
+        }
+        Ok(None)
+    }
+
+    async fn compare(&self, overlap: &Overlap) -> io::Result<i64> {
+        let object = names::in_partition(self.key, &overlap.name());
+        tracing::info!(partition = %self.partition.name(), object, "comparing the local log with an object");
+        let local_failure = |error| {
+            let error = io::Error::other(format!("cannot read the local log: {error}"));
+            self.remote.store.report(Operation::Load, &object, error)
+        };
+        let (mut comparison, mut read) = (Comparison::new(overlap), None);
+        loop {
+            read = Some(match comparison.step(read) {
+                CompareStep::ReadLocal(it) => {
+                    let file = self.partition.hosted.open(it.file, OpenMode::Read).await;
+                    let file = file.map_err(local_failure)?;
+                    file.read_at(it.at, it.len).await.map_err(local_failure)?
+                }
+                CompareStep::ReadRemote(range) => {
+                    self.read_object(&object, range).await?.unwrap_or_default()
+                }
+                CompareStep::Done(equal_end) => return Ok(equal_end),
+            });
         }
     }
 

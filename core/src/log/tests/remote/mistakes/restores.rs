@@ -138,29 +138,63 @@ fn only_a_topic_that_is_created_after_a_take_over_does_not_wait_for_the_store() 
     assert!(cluster.is_restored());
 }
 
-#[test]
-fn partition_that_both_copies_have_added_shares_no_record() {
-    for (original_epoch, count) in [(0, 0), (1, 0), (0, 3), (1, 3), (1, 30)] {
-        let (mut original, mut bucket) = (Cluster::new(1), Bucket::default());
-        original.access(&mut bucket.owner);
-        let (mut restored, mut stored, mut own) = (original.clone(), log_of(0), log_of(0));
-        if original_epoch > 0 {
-            original.elect(original_epoch);
+/// A cluster that takes over from a backup without a ledger entry, and a store with `stored`.
+fn restored_before_tiering(stored: &Fixture) -> (Cluster, Bucket) {
+    let (mut original, mut bucket) = (Cluster::new(1), Bucket::default());
+    original.access(&mut bucket.owner);
+    original.elect(1);
+    let mut restored = original.clone();
+    original.lead(stored, &mut bucket, 0);
+    restored.submit(Change::Disk(1, Uuid::ZERO, 2));
+    restored.take_over(Terms::Plain);
+    (restored, bucket)
+}
+
+proptest! {
+    /// The logs have the same epochs, and differ in at most one batch.
+    #[test]
+    fn take_over_without_a_ledger_entry_shares_exactly_the_equal_records(
+        (count, different) in (0..30_i64, 0..30_i64),
+        epoch in 0..2_i32,
+        segment_bytes in prop::sample::select(&[500, 1000, 2500]),
+    ) {
+        let mut stored = log_of(0);
+        append(&mut stored, epoch, 20);
+        let (mut restored, mut bucket) = restored_before_tiering(&stored);
+        let mut own = Fixture::new(LogConfig { segment_bytes, ..small_config() });
+        for offset in 0..count {
+            own.now.0 = stored.now.0 + i64::from(offset == different);
+            append(&mut own, epoch, 1);
         }
-        append(&mut stored, original_epoch, 20);
-        original.lead(&stored, &mut bucket, 0);
-        restored.submit(Change::Disk(1, Uuid::ZERO, 2));
-        restored.take_over(Terms::Plain);
-        restored.elect(1);
-        append(&mut own, 1, count);
+        let end = bucket.store.manifest().end();
         let action = restored.lead(&own, &mut bucket, 0);
-        match count {
-            0 => assert_eq!(action, Action::Advance(0, bucket.store.manifest().end())),
-            _ => assert!(
-                matches!(action, Action::Stop(Stop::Diverged(0), _)),
-                "{action:?}"
-            ),
+        if different < count.min(end) {
+            let stop = Stop::Diverged(different);
+            prop_assert!(matches!(action, Action::Stop(it, _) if it == stop), "{:?}", action);
+        } else if count < end {
+            prop_assert_eq!(action, Action::Advance(count, end));
+        } else {
+            prop_assert_eq!(action, Action::Wait);
         }
+    }
+}
+
+#[test]
+fn local_records_are_kept_if_their_object_is_missing_damaged_or_expired() {
+    for fault in ["missing", "damaged", "expired"] {
+        let (mut restored, mut bucket) = restored_before_tiering(&log_of(20));
+        let (mut manifest, objects) = (bucket.store.manifest(), &mut bucket.store.objects);
+        let name = manifest.segments()[0].name();
+        let mut bytes = objects.remove(&name).unwrap().to_vec();
+        bytes[100] ^= 1;
+        objects.extend((fault == "damaged").then(|| (name, bytes.into())));
+        manifest.advance_log_start(if fault == "expired" { 9 } else { 0 });
+        bucket.store.manifest = Some(manifest.encode());
+        let action = restored.lead(&log_of(7), &mut bucket, 0);
+        assert!(
+            matches!(action, Action::Stop(Stop::Diverged(0), _)),
+            "{fault}: {action:?}"
+        );
     }
 }
 
