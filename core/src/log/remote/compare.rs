@@ -1,14 +1,15 @@
 //! Finds the records that a restored log shares with the store, by reading both.
 //!
 //! Two copies of a cluster use the same leader epochs for different records. The ledger says which
-//! epochs precede the backup, but only if the partition was tiered by then.
+//! epochs precede the backup, but only if the partition was tiered by then. Nor does it show that
+//! the objects are intact, which matters before a take-over discards the local log.
 
 use alloc::{collections::BTreeMap, string::String};
 use core::ops::Range;
 
 use bytes::Bytes;
 
-use super::{Manifest, RemoteSegment, SegmentId};
+use super::{Manifest, RemoteSegment, SegmentId, object::Index};
 use crate::{
     limits::REMOTE_CHUNK_BYTES,
     log::{
@@ -52,32 +53,53 @@ impl Overlap {
     }
 }
 
-/// The end of the equal batches in each overlap that a leader has read.
+/// The result for one [`Overlap`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Likeness {
+    /// The batches below this offset are equal. A damaged local batch equals no other.
+    EqualBelow(i64),
+    /// The object is missing or damaged.
+    Unreadable,
+}
+
+/// The result for a log.
+#[derive(Debug)]
+pub(super) struct Shared {
+    /// The store is known to have the local records below this offset.
+    pub(super) end: i64,
+    /// The offsets of the object that comes next, if it is missing or damaged.
+    pub(super) unreadable: Option<Range<i64>>,
+}
+
+/// The overlaps that a leader has read.
 #[derive(Debug, Default)]
-pub(super) struct Compared(BTreeMap<(SegmentId, i64, i64), i64>);
+pub(super) struct Compared(BTreeMap<(SegmentId, i64, i64), Likeness>);
 
 impl Compared {
-    pub(super) fn insert(&mut self, overlap: &Overlap, equal_end: i64) {
-        self.0.insert(overlap.key(), equal_end);
+    pub(super) fn insert(&mut self, overlap: &Overlap, likeness: Likeness) {
+        self.0.insert(overlap.key(), likeness);
     }
 
-    /// The offset below which the logs are known to be equal, and the overlap to read next.
-    pub(super) fn equal_end(&self, manifest: &Manifest, log: &Log) -> (i64, Option<Overlap>) {
-        let mut end = log.log_start();
+    /// The result, or the overlap to read next.
+    pub(super) fn shared(&self, manifest: &Manifest, log: &Log) -> Result<Shared, Overlap> {
+        let (mut end, mut unreadable) = (log.log_start(), None);
         while let Some(overlap) = Overlap::at(end.max(manifest.log_start), manifest, log) {
             match self.0.get(&overlap.key()) {
-                None => return (end, Some(overlap)),
-                Some(&it) if it == overlap.offsets.start => break,
-                Some(&it) if it < overlap.offsets.end => return (it, None),
-                Some(&it) => end = it,
+                None => return Err(overlap),
+                Some(Likeness::Unreadable) => unreadable = Some(overlap.object.offsets()),
+                Some(&Likeness::EqualBelow(it)) if it > overlap.offsets.start => end = it,
+                Some(_) => {}
+            }
+            if end < overlap.offsets.end {
+                break;
             }
         }
-        (end, None)
+        Ok(Shared { end, unreadable })
     }
 
-    /// Forgets the overlaps without an equal batch. The operator may restore a missing object.
-    pub(super) fn forget_unequal(&mut self) {
-        self.0.retain(|key, end| *end > key.1);
+    /// The operator may restore those objects.
+    pub(super) fn forget_unreadable(&mut self) {
+        self.0.retain(|_, it| *it != Likeness::Unreadable);
     }
 }
 
@@ -88,8 +110,8 @@ pub enum CompareStep {
     ReadLocal(Request),
     /// The same for the object. A missing one has no bytes.
     ReadRemote(Range<u64>),
-    /// The batches below this offset are equal. A damaged batch equals no other.
-    Done(i64),
+    /// There is nothing more to read.
+    Done(Likeness),
 }
 
 /// The comparison of one [`Overlap`].
@@ -97,6 +119,8 @@ pub enum CompareStep {
 pub struct Comparison {
     /// The offsets that are left.
     offsets: Range<i64>,
+    /// The position of the object's index, until it is verified.
+    index: Option<Range<u64>>,
     local: Scan,
     remote: Scan,
     /// The local batch whose counterpart is being read. It is empty after the last one.
@@ -110,6 +134,7 @@ impl Comparison {
         let Overlap { object, base, .. } = *overlap;
         Self {
             offsets: overlap.offsets.clone(),
+            index: Some(object.index_range()),
             local: Scan::new(base, None, 0, overlap.size, base),
             remote: Scan::new(object.start, None, 0, object.size(), 0)
                 .in_chunks_of(REMOTE_CHUNK_BYTES),
@@ -119,6 +144,13 @@ impl Comparison {
 
     /// Continues with the bytes that the previous step requested, if any.
     pub fn step(&mut self, mut read: Option<Bytes>) -> CompareStep {
+        if let Some(range) = self.index.clone() {
+            match read.take().map(|it| Index::decode(&it)) {
+                None => return CompareStep::ReadRemote(range),
+                Some(Err(_)) => return CompareStep::Done(Likeness::Unreadable),
+                Some(Ok(_)) => self.index = None,
+            }
+        }
         while !self.offsets.is_empty() {
             let scan = match self.expected {
                 None => &mut self.local,
@@ -130,7 +162,8 @@ impl Comparison {
             let (batch, end) = match scan.next() {
                 Scanned::Need(it) if self.expected.is_none() => return CompareStep::ReadLocal(it),
                 Scanned::Need(it) => return CompareStep::ReadRemote(it.at..it.at + it.len as u64),
-                Scanned::Damaged { .. } => break,
+                Scanned::Damaged { .. } if self.expected.is_none() => break,
+                Scanned::Damaged { .. } => return CompareStep::Done(Likeness::Unreadable),
                 Scanned::Batch { header, .. } if header.last_offset() < self.offsets.start => {
                     continue;
                 }
@@ -145,6 +178,6 @@ impl Comparison {
                 Some(_) => break,
             }
         }
-        CompareStep::Done(self.offsets.start)
+        CompareStep::Done(Likeness::EqualBelow(self.offsets.start))
     }
 }

@@ -8,7 +8,7 @@ use super::{
     Entry, Found, Inspected, Inspection, Manifest, RemoteMode, RemoteSegment, SegmentId, Stop,
     Upload,
     claim::Access,
-    compare::{Compared, Overlap},
+    compare::{Compared, Likeness, Overlap},
     session::{Start, Verdict},
     sweep::Sweep,
 };
@@ -87,8 +87,8 @@ pub enum Input {
     Recorded,
     /// The object's contents, or `None` if it is missing or incomplete.
     Inspected(Option<Inspected>),
-    /// The end of the equal batches.
-    Compared(Box<Overlap>, i64),
+    /// The result of [`Action::Compare`].
+    Compared(Box<Overlap>, Likeness),
 }
 
 #[derive(Debug)]
@@ -350,8 +350,8 @@ impl RemoteLogManager {
                 }
                 self.state = State::Starting(start);
             }
-            (state @ State::Starting(_), Input::Compared(overlap, end)) => {
-                self.compared.insert(&overlap, end);
+            (state @ State::Starting(_), Input::Compared(overlap, likeness)) => {
+                self.compared.insert(&overlap, likeness);
                 self.state = state;
             }
             (State::Announcing(next), Input::Recorded) => self.state = State::Announced(next),
@@ -427,7 +427,7 @@ impl RemoteLogManager {
             self.state = State::Starting(start);
             return Action::Compare(Box::new(overlap));
         }
-        self.compared.forget_unequal();
+        self.compared.forget_unreadable();
         match start.finish(local) {
             Verdict::Stop {
                 stop,

@@ -61,7 +61,7 @@ pub use self::{
 };
 #[doc(hidden)]
 pub use self::{
-    compare::{CompareStep, Comparison, Overlap},
+    compare::{CompareStep, Comparison, Likeness, Overlap},
     entry::Entry,
     inspect::{Inspected, Inspection},
     pace::Pace,

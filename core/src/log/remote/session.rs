@@ -8,7 +8,8 @@
 //! | the manifest is missing or outdated | adopt the objects that it lacks | the same, and those beyond the ledger's end |
 //! | a store that had no owner has nothing of the partition | | stop, except with `--accept-loss` |
 //! | uploaded records are in no object | stop | with `--accept-loss`, continue with a gap |
-//! | the ledger does not know the manifest | | compare the records (`compare.rs`) |
+//! | the ledger does not know the manifest, or the remote log is longer | | compare the records (`compare.rs`) |
+//! | that finds a missing or damaged object | | stop, except with an option |
 //! | the leader's log is a prefix of the remote one | continue after the remote records | the same |
 //! | the leader has other records than the store | stop, except after an unclean election | with `--accept-loss`, truncate the remote log; with `--keep-store`, continue after it |
 //! | an earlier truncation has removed the records before its local log | restore their objects (`lineage.rs`) | |
@@ -19,7 +20,7 @@ use core::ops::Range;
 use super::{
     Entry, Inspected, LocalLog, Manifest, RemoteMode, SegmentId, Stop,
     claim::{Access, Terms},
-    compare::{Compared, Overlap},
+    compare::{Compared, Overlap, Shared},
     entry::EVERYTHING,
     lineage::Lineage,
     names,
@@ -91,8 +92,8 @@ pub(super) struct Start {
     tail_session: u32,
     /// The search for truncated records, which follows that for missing ones.
     lineage: Option<Lineage>,
-    /// The end of the equal records, if they had to be compared.
-    equal_end: Option<i64>,
+    /// The result of comparing the records, if that was necessary.
+    shared: Option<Shared>,
 }
 
 impl Start {
@@ -158,7 +159,7 @@ impl Start {
             tail_start: None,
             tail_session: 0,
             lineage: None,
-            equal_end: None,
+            shared: None,
             is_absent,
             entry,
             manifest,
@@ -284,12 +285,22 @@ impl Start {
 
     /// The next records to compare, once all objects are adopted.
     pub(super) fn next_overlap(&mut self, compared: &Compared, log: &Log) -> Option<Overlap> {
-        if self.is_recorded || !self.is_take_over() {
-            return None;
+        let is_needed = match self.is_recorded {
+            true => self.takes_over_on(Terms::Plain) && log.log_end() < self.manifest.end(),
+            false => self.is_take_over(),
+        };
+        match is_needed.then(|| compared.shared(&self.manifest, log))? {
+            Ok(shared) => self.shared = Some(shared),
+            Err(overlap) => return Some(overlap),
         }
-        let (end, next) = compared.equal_end(&self.manifest, log);
-        self.equal_end = Some(end);
-        next
+        None
+    }
+
+    /// The leader may have the only intact copy of these records.
+    fn unreadable(&self) -> Option<Stop> {
+        let offsets = self.shared.as_ref()?.unreadable.as_ref()?;
+        self.takes_over_on(Terms::Plain)
+            .then_some(Stop::Unreadable(offsets.start, offsets.end))
     }
 
     /// Keeps the tail only if the leader lacks its records. Otherwise it consists of uncommitted
@@ -315,7 +326,8 @@ impl Start {
             .filter(|_| self.is_take_over());
         let own = epochs.find(|it| it.epoch > self.entry.leader_epoch);
         let end = self.manifest.divergence(log);
-        let own = self.equal_end.or(own.map(|it| it.start_offset));
+        let compared = self.shared.as_ref().filter(|_| !self.is_recorded);
+        let own = compared.map(|it| it.end).or(own.map(|it| it.start_offset));
         own.map_or(end, |it| it.min(end)).max(self.own_start)
     }
 
@@ -365,7 +377,8 @@ impl Start {
             self.refill_from(log.log_start());
         }
         let shared_end = self.shared_end(log);
-        if let Some(stop) = self.refusal().or_else(|| self.missing(log.log_end())) {
+        let stop = self.refusal().or_else(|| self.missing(log.log_end()));
+        if let Some(stop) = stop.or_else(|| self.unreadable()) {
             return self.stop(stop, shared_end.min(log.log_start()));
         }
         // Clients may have seen the other copy's epochs.

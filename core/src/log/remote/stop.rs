@@ -36,7 +36,8 @@ pub enum Stop {
     #[error(
         "from offset {0} on, the store's records may differ from this leader's: elect a replica \
          that has them, or run `ottla tiered take-over` with --keep-store to give up this leader's \
-         records from there on, or with --accept-loss to give up the store's"
+         records from there on (if the store's log is longer), or with --accept-loss to give up \
+         the store's"
     )]
     Diverged(i64),
     /// The store lacks uploaded records, from the first offset up to the second.
@@ -63,4 +64,11 @@ pub enum Stop {
          `ottla tiered take-over --accept-loss` to delete them"
     )]
     Disabled,
+    /// The object with these offsets is missing or damaged, and the leader has records of it.
+    #[error(
+        "the object from offset {0} up to {1} is missing or damaged: restore it. If it is lost, \
+         save those records from this leader with a consumer. Then run `ottla tiered take-over` \
+         with --keep-store if the store's log is longer, and otherwise with --accept-loss"
+    )]
+    Unreadable(i64, i64),
 }

@@ -11,7 +11,7 @@ use super::*;
 use crate::{
     controller::Request,
     log::remote::{
-        CompareStep, Comparison, Found, Overlap, RemoteConfig, Stop,
+        CompareStep, Comparison, Found, Likeness, Overlap, RemoteConfig, Stop,
         changes::{self, Change},
         claim::{self, Access, Intent, Obstacle, Owner, Step, Terms},
         deleted::{self, DeletedTopics, Outcome},
@@ -188,7 +188,7 @@ impl Cluster {
     }
 }
 
-fn compare(overlap: &Overlap, fixture: &Fixture, store: &Store) -> i64 {
+fn compare(overlap: &Overlap, fixture: &Fixture, store: &Store) -> Likeness {
     let (mut comparison, mut read) = (Comparison::new(overlap), None);
     let object = store.objects.get(&overlap.name());
     loop {
@@ -197,7 +197,7 @@ fn compare(overlap: &Overlap, fixture: &Fixture, store: &Store) -> i64 {
             CompareStep::ReadRemote(at) => object
                 .map(|it| it.slice(at.start as usize..at.end as usize))
                 .unwrap_or_default(),
-            CompareStep::Done(end) => return end,
+            CompareStep::Done(likeness) => return likeness,
         });
     }
 }

@@ -17,8 +17,8 @@ use futures_util::{
 use ottla_core::{
     log::remote::{
         Action, CompareStep, Comparison, Corrupt, Entry, Found, Input, Inspected, Inspection,
-        Manifest, Overlap, PartitionKey, RemoteLogManager, RemoteSegment, Restore, RestoreStep,
-        Stop, Upload,
+        Likeness, Manifest, Overlap, PartitionKey, RemoteLogManager, RemoteSegment, Restore,
+        RestoreStep, Stop, Upload,
         changes::Change,
         claim::{Access, Claim, Intent},
         names,
@@ -392,8 +392,8 @@ impl<I: Io> Job<I> {
             }
             Action::Inspect(inspection) => Input::Inspected(self.inspect(*inspection).await?),
             Action::Compare(overlap) => {
-                let equal_end = self.compare(&overlap).await?;
-                Input::Compared(overlap, equal_end)
+                let likeness = self.compare(&overlap).await?;
+                Input::Compared(overlap, likeness)
             }
             Action::Commit(manifest) => {
                 self.check_owner().await?;
@@ -451,7 +451,7 @@ impl<I: Io> Job<I> {
         Ok(None)
     }
 
-    async fn compare(&self, overlap: &Overlap) -> io::Result<i64> {
+    async fn compare(&self, overlap: &Overlap) -> io::Result<Likeness> {
         let object = names::in_partition(self.key, &overlap.name());
         tracing::info!(partition = %self.partition.name(), object, "comparing the local log with an object");
         let local_failure = |error| {
@@ -469,7 +469,7 @@ impl<I: Io> Job<I> {
                 CompareStep::ReadRemote(range) => {
                     self.read_object(&object, range).await?.unwrap_or_default()
                 }
-                CompareStep::Done(equal_end) => return Ok(equal_end),
+                CompareStep::Done(likeness) => return Ok(likeness),
             });
         }
     }

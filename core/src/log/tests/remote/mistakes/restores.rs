@@ -180,22 +180,53 @@ proptest! {
 }
 
 #[test]
-fn local_records_are_kept_if_their_object_is_missing_damaged_or_expired() {
-    for fault in ["missing", "damaged", "expired"] {
-        let (mut restored, mut bucket) = restored_before_tiering(&log_of(20));
-        let (mut manifest, objects) = (bucket.store.manifest(), &mut bucket.store.objects);
-        let name = manifest.segments()[0].name();
-        let mut bytes = objects.remove(&name).unwrap().to_vec();
-        bytes[100] ^= 1;
-        objects.extend((fault == "damaged").then(|| (name, bytes.into())));
-        manifest.advance_log_start(if fault == "expired" { 9 } else { 0 });
-        bucket.store.manifest = Some(manifest.encode());
-        let action = restored.lead(&log_of(7), &mut bucket, 0);
-        assert!(
-            matches!(action, Action::Stop(Stop::Diverged(0), _)),
-            "{fault}: {action:?}"
-        );
+fn take_over_keeps_the_local_records_of_a_missing_or_damaged_object() {
+    let (recorded, bucket, _) = restored_at(7, 0);
+    for start in [(recorded, bucket), restored_before_tiering(&log_of(20))] {
+        let manifest = start.1.store.manifest();
+        let (object, own) = (manifest.segments()[0], log_of(7));
+        // A batch, and the index.
+        for position in [None, Some(100), Some(object.size() as usize + 2)] {
+            let (mut restored, mut bucket) = start.clone();
+            let mut bytes = bucket
+                .store
+                .objects
+                .remove(&object.name())
+                .unwrap()
+                .to_vec();
+            if let Some(position) = position {
+                bytes[position] ^= 1;
+                bucket.store.objects.insert(object.name(), bytes.into());
+            }
+            restored.take_over(Terms::Plain);
+            let (action, stop) = (
+                restored.lead(&own, &mut bucket, 0),
+                Stop::Unreadable(0, object.offsets().end),
+            );
+            assert!(
+                matches!(action, Action::Stop(it, _) if it == stop),
+                "{position:?}: {action:?}"
+            );
+            restored.take_over(Terms::KeepStore);
+            assert_eq!(
+                restored.lead(&own, &mut bucket, 0),
+                Action::Advance(7, manifest.end())
+            );
+        }
     }
+}
+
+#[test]
+fn take_over_without_a_ledger_entry_keeps_local_records_that_it_cannot_compare() {
+    let (mut restored, mut bucket) = restored_before_tiering(&log_of(20));
+    let mut manifest = bucket.store.manifest();
+    manifest.advance_log_start(9);
+    bucket.store.manifest = Some(manifest.encode());
+    let action = restored.lead(&log_of(7), &mut bucket, 0);
+    assert!(
+        matches!(action, Action::Stop(Stop::Diverged(0), _)),
+        "{action:?}"
+    );
 }
 
 #[test]
