@@ -44,6 +44,13 @@ impl Entry {
             .or((!self.has_ids && self.may_have_records()).then_some(UNKNOWN_TOPIC))
     }
 
+    /// Whether a directory with the `stored` id has come here from the log directory with the
+    /// `other` entry. That one's checkpoints then apply, so that an outdated copy is recognised.
+    #[must_use]
+    pub fn was_moved_from(self, other: Self, stored: Uuid) -> bool {
+        self.id.is_none() && self.end.unwrap_or(0) == 0 && other.id == Some(stored)
+    }
+
     /// Whether records may be lost if the replica has no directory, or one that `is_deleted`.
     #[must_use]
     pub fn is_missed(self, is_deleted: bool) -> bool {

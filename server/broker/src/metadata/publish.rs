@@ -160,6 +160,15 @@ impl<I: Io> Publisher<I> {
             }));
         for (name, directory) in &plan.expected {
             self.storage.expect_replica(name, *directory);
+            let partition = image.partition(&name.topic, name.partition);
+            if partition.is_some_and(|it| it.replicas.len() == 1)
+                && self.storage.may_be_given_up(name, *directory)
+            {
+                tracing::warn!(
+                    partition = %name,
+                    "no log directory has the partition's only replica. If its directory was replaced or removed from log.dirs, it starts empty; to keep its records, stop the node and put that directory back"
+                );
+            }
         }
         if !plan.has_actions() {
             return None;

@@ -52,7 +52,7 @@ impl OfflineLogDirs {
     pub(super) fn mark_duplicate(&self, name: &TopicPartition, dirs: [&Path; 2]) {
         tracing::error!(
             partition = %name, first = %dirs[0].display(), second = %dirs[1].display(),
-            "partition exists in two log directories; if both copies belong to its topic, it stays offline until one is removed"
+            "partition exists in two log directories; if both copies belong to its topic, it stays offline until one is moved away. Compare them with `ottla storage dump` first"
         );
         self.replicas().insert(name.clone());
     }
@@ -185,6 +185,13 @@ impl<I: Io> Storage<I> {
     pub(crate) fn was_never_created(&self, name: &TopicPartition, directory: Uuid) -> bool {
         let is_here = self.get(name).is_some() || self.is_replica_offline(name);
         !is_here && (directory == Uuid::UNASSIGNED_DIR || self.has_directory(directory))
+    }
+
+    /// Whether a replica may be absent because this broker no longer has its log directory. The
+    /// metadata of a standalone node names none.
+    pub(crate) fn may_be_given_up(&self, name: &TopicPartition, directory: Option<Uuid>) -> bool {
+        let is_here = self.get(name).is_some() || self.is_replica_offline(name);
+        !is_here && !directory.is_some_and(|it| it.is_reserved() || self.has_directory(it))
     }
 
     /// The id of an online log directory, if it has one.

@@ -14,7 +14,7 @@ use std::{
 use futures_util::future::{Either, select};
 use ottla_core::{
     limits,
-    log::confirmed::ConfirmedOffsets,
+    log::{confirmed::ConfirmedOffsets, placement::Entry},
     partition::{PartitionConfig, TopicPartition},
     replica::{CheckpointedState, Replica, Start},
 };
@@ -419,6 +419,7 @@ impl<I: Io> Shared<I> {
     ) {
         let recovery_job = RecoveryJob {
             confirmed: Arc::default(),
+            listings: Vec::new(),
             log_state,
             location: self.location(&name, directory),
             config: self.settings.default_config.clone(),
@@ -442,7 +443,17 @@ impl<I: Io> Shared<I> {
             true => &self.settings.metadata_config,
             false => &self.settings.default_config,
         };
+        let listing = |(it, directory): (&Checkpoints, &Directory<I>)| Listing {
+            entry: it.entry(&found.name, directory.was_clean),
+            log_state: it.log_state(topic, *partition, clean && directory.was_clean),
+            confirmed: Arc::clone(&it.confirmed),
+        };
+        let all = checkpoints
+            .iter()
+            .zip(&self.directories)
+            .filter(|_| checkpoints.len() > 1);
         RecoveryJob {
+            listings: all.map(listing).collect(),
             log_state: checkpoints[found.directory].log_state(topic, *partition, clean),
             confirmed: Arc::clone(&checkpoints[found.directory].confirmed),
             location: self.location(&found.name, found.directory),
@@ -453,8 +464,17 @@ impl<I: Io> Shared<I> {
     }
 }
 
+/// What one log directory has checkpointed under a partition's name.
+struct Listing {
+    entry: Entry,
+    log_state: CheckpointedState,
+    confirmed: Arc<ConfirmedOffsets>,
+}
+
 /// The inputs for one partition's recovery.
 struct RecoveryJob<I: Io> {
+    /// One for each log directory, or none if the partition cannot have moved.
+    listings: Vec<Listing>,
     confirmed: Arc<ConfirmedOffsets>,
     found: FoundPartition,
     log_state: CheckpointedState,
@@ -473,6 +493,7 @@ impl<I: Io> RecoveryJob<I> {
             config,
             node_id,
             confirmed,
+            listings,
         } = self;
         location.journal.hold(location.number);
         let (topic, marking) = super::ownership::identify(&location.io, &location.dir, &name).await;
@@ -485,8 +506,18 @@ impl<I: Io> RecoveryJob<I> {
         if !marking.may_recover() {
             return host(name, location, Start::Corrupt, config, log_state);
         }
+        let source = topic
+            .id()
+            .zip(listings.get(directory))
+            .and_then(|(id, here)| {
+                listings
+                    .iter()
+                    .find(|it| here.entry.was_moved_from(it.entry, id))
+            });
+        let (log_state, confirmed) =
+            source.map_or((log_state, &confirmed), |it| (it.log_state, &it.confirmed));
         let origin = (topic, log_state.first_dirty);
-        let log_state = recovery::confirm(&location, (&name, topic), log_state, &confirmed).await;
+        let log_state = recovery::confirm(&location, (&name, topic), log_state, confirmed).await;
         let machine =
             recovery::open(&location, &name, origin, node_id, config.clone(), log_state).await;
         let start = match machine {
