@@ -1,7 +1,7 @@
 //! Offset lookup by timestamp (`ListOffsets`, KIP-734).
 //!
 //! The log selects segments by their largest timestamps. Within a segment, the time index gives an
-//! offset and the offset index gives a position. [`search`] scans batch headers from there until
+//! offset and the offset index gives a position. [`search`] verifies batches from there until
 //! one reaches the target time. The caller decodes only that batch and selects the record with
 //! [`pick`].
 
@@ -15,6 +15,7 @@ use super::{
     index::{Lookup, Search, time::TimeEntry},
     read::{Damage, Damaged, header_at, header_bytes, is_header_trusted},
 };
+use crate::batch::crc_matches;
 
 /// The record to find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -234,7 +235,7 @@ pub enum TimeAnswer {
     None,
 }
 
-/// Scans the batch headers in `bytes`, which were read at `position`, for the target of `plan`.
+/// Scans the batches in `bytes`, which were read at `position`, for the target of `plan`.
 ///
 /// # Errors
 /// If the bytes are not valid batches.
@@ -268,16 +269,19 @@ pub fn search(bytes: &Bytes, position: u64, plan: &TimePlan) -> Result<TimeAnswe
         if header.base_offset >= plan.upto {
             return Ok(TimeAnswer::None);
         }
-        let matching =
-            header.max_timestamp >= plan.target.timestamp() && header.last_offset() >= plan.from;
+        // Deleted records may be corrupt. Any other batch must be intact, even to be skipped.
+        let is_live = header.last_offset() >= plan.from;
         let enough = is_header_trusted(rest, &header, size).map_err(damaged)?;
-        if !enough || matching && size > rest.len() {
+        if !enough || is_live && size > rest.len() {
             return Ok(TimeAnswer::More {
                 at: here,
                 len: size,
             });
         }
-        if matching {
+        if is_live && !crc_matches(&header, &rest[..size]) {
+            return Err(damaged(Damage::Crc));
+        }
+        if is_live && header.max_timestamp >= plan.target.timestamp() {
             return Ok(TimeAnswer::Batch {
                 bytes: bytes.slice(at..at + size),
                 next: here + size as u64,

@@ -246,3 +246,36 @@ fn directory_of_an_earlier_topic_does_not_hide_that_the_replica_is_missing() {
         });
     }
 }
+
+#[test]
+fn lookup_by_time_fails_at_a_corrupt_batch_instead_of_returning_another_offset() {
+    use ottla_core::partition::OffsetSpec;
+    run(|io, dir| async move {
+        let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
+        let partition = storage
+            .create(name(), TOPIC, PartitionConfig::default(), 0)
+            .await
+            .unwrap();
+        for value in ["a", "b"] {
+            append(&partition, value).await;
+        }
+        let path = dir.join("data/orders-0/00000000000000000000.log");
+        let intact = io.disk().read(&path).await.unwrap();
+        let file = io
+            .disk()
+            .open(&path, ottla_io::OpenMode::ReadWrite)
+            .await
+            .unwrap();
+        let lookup = || partition.list_offset(OffsetSpec::Timestamp(0), Isolation::LogEnd, None);
+        assert_eq!(lookup().await.unwrap().offset, 0);
+        // The checksum starts at byte 17.
+        for at in 17..batch(&["a"]).len() {
+            let mut bytes = intact.to_vec();
+            bytes[at] ^= 0x80;
+            ottla_io::File::write_at(&file, 0, vec![Bytes::from(bytes)])
+                .await
+                .unwrap();
+            assert!(lookup().await.is_err(), "byte {at}");
+        }
+    });
+}
