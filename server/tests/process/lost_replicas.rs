@@ -109,6 +109,40 @@ fn only_replica_stays_offline_until_its_directory_is_back_or_the_loss_is_accepte
 }
 
 #[test]
+fn only_replica_stays_offline_until_its_log_directory_is_back_or_the_loss_is_accepted() {
+    for has_quorum in [true, false] {
+        let hosts = Hosts::new();
+        hosts.single(has_quorum).terminate();
+        let one = fs::read_to_string(hosts.path("1.properties")).unwrap();
+        let start = |dirs: &str| {
+            fs::write(hosts.path("1.properties"), one.replace("data1", dirs)).unwrap();
+            hosts.start(1)
+        };
+        let identity = fs::read_to_string(hosts.path("data1/meta.properties")).unwrap();
+        let identity = identity.replace("directory.id=", "directory.id=c2Vjb25kIGRpcmVjdG9yeQ\n#");
+        fs::create_dir(hosts.path("second")).unwrap();
+        fs::write(hosts.path("second/meta.properties"), identity).unwrap();
+        fs::rename(hosts.path("data1/t-0"), hosts.path("second/t-0")).unwrap();
+        let mut node = start("data1,second");
+        hosts.output("produce t", "kept\n");
+        for _ in 0..2 {
+            node.terminate();
+            node = start("data1,second");
+            hosts.assert_records("kept\n");
+            node.terminate();
+            start("data1").kill();
+            node = start("data1");
+            hosts.assert_health_reports("node 1 is missing records that it once had: t-0");
+        }
+        hosts.ask(1, "partition elect --unclean --all");
+        hosts.output("produce t", "new\n");
+        node.terminate();
+        let _node = start("data1");
+        hosts.assert_records("new\n");
+    }
+}
+
+#[test]
 fn only_replica_stays_offline_until_its_journal_is_back_or_the_loss_is_accepted() {
     for has_quorum in [true, false] {
         let hosts = Hosts::new();

@@ -7,6 +7,7 @@
 //! the image does not explain is renamed as stray, and left to the operator. A broker that has
 //! skipped metadata records has no such evidence ([`Plan::keep_records`]).
 
+mod lost_disks;
 mod retries;
 #[cfg(test)]
 mod tests;

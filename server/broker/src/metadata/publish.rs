@@ -124,6 +124,7 @@ impl<I: Io> Publisher<I> {
         image: &RwLock<MetadataImage>,
     ) -> Option<PartitionUpdate> {
         let image = image.read().unwrap_or_else(PoisonError::into_inner);
+        self.storage.check_lost_disks(&self.reconciler(&image));
         let offline = self.storage.offline_replicas().into_iter();
         let mut stored: BTreeMap<_, _> =
             offline.map(|name| (name, StoredReplica::Offline)).collect();
@@ -136,7 +137,7 @@ impl<I: Io> Publisher<I> {
         self.execute(io, &image, self.reconciler(&image).plan_startup(&stored))
     }
 
-    fn reconciler<'a>(&'a self, image: &'a MetadataImage) -> Reconciler<'a> {
+    pub(super) fn reconciler<'a>(&'a self, image: &'a MetadataImage) -> Reconciler<'a> {
         let settings = &*self.settings;
         Reconciler::new(
             image,
@@ -160,15 +161,6 @@ impl<I: Io> Publisher<I> {
             }));
         for (name, directory) in &plan.expected {
             self.storage.expect_replica(name, *directory);
-            let partition = image.partition(&name.topic, name.partition);
-            if partition.is_some_and(|it| it.replicas.len() == 1)
-                && self.storage.may_be_given_up(name, *directory)
-            {
-                tracing::warn!(
-                    partition = %name,
-                    "no log directory has the partition's only replica. If its directory was replaced or removed from log.dirs, it starts empty; to keep its records, stop the node and put that directory back"
-                );
-            }
         }
         if !plan.has_actions() {
             return None;

@@ -378,7 +378,12 @@ async fn register<I: Io>(
             .call(Request::RegisterController(controller))
             .await??;
     }
-    let registration = Box::new(driver.metadata.status.registration.clone());
+    let mut registration = Box::new(driver.metadata.status.registration.clone());
+    let reconciler = driver.publisher.reconciler(driver.controller.image());
+    if driver.publisher.storage.check_lost_disks(&reconciler) {
+        let lost = reconciler.lost_disks(&registration.log_dirs);
+        registration.log_dirs.extend(lost);
+    }
     driver.call(Request::RegisterBroker(registration)).await??;
     let broker_id = settings.node_id;
     driver.call(Request::UnfenceBroker { broker_id }).await??;

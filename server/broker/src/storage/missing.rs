@@ -23,6 +23,7 @@ use ottla_core::{
         ownership::{Marking, may_belong_to},
         placement::{Found, Mismatch, Records},
     },
+    metadata::reconcile::Reconciler,
     partition::{LossAlert, TopicPartition},
     replica::leaderless::Leaderless,
 };
@@ -302,6 +303,22 @@ impl<I: Io> Storage<I> {
             .found(&handle.hosted)
             .credible_id()
             .unwrap_or_default()
+    }
+
+    /// Marks the [`Reconciler::replicas_on_lost_disks`] as missing. Returns whether there are any.
+    pub(crate) fn check_lost_disks(&self, reconciler: &Reconciler<'_>) -> bool {
+        let directories = Vec::from_iter(self.shared.directories.iter().map(|it| it.id));
+        let lost = reconciler.replicas_on_lost_disks(&directories, &|it| self.get(it).is_some());
+        for name in &lost {
+            if self.offline_directories().is_empty() && !self.is_replica_offline(name) {
+                tracing::error!(
+                    partition = %name,
+                    "the log directory of the partition's only replica was replaced or removed from log.dirs. Stop the node and put that directory back, or give up the records with `ottla partition elect --unclean`"
+                );
+                self.shared.mark_missing(name.clone(), None);
+            }
+        }
+        !lost.is_empty()
     }
 
     /// The replicas whose directory is missing.

@@ -187,13 +187,6 @@ impl<I: Io> Storage<I> {
         !is_here && (directory == Uuid::UNASSIGNED_DIR || self.has_directory(directory))
     }
 
-    /// Whether a replica may be absent because this broker no longer has its log directory. The
-    /// metadata of a standalone node names none.
-    pub(crate) fn may_be_given_up(&self, name: &TopicPartition, directory: Option<Uuid>) -> bool {
-        let is_here = self.get(name).is_some() || self.is_replica_offline(name);
-        !is_here && !directory.is_some_and(|it| it.is_reserved() || self.has_directory(it))
-    }
-
     /// The id of an online log directory, if it has one.
     pub(crate) fn directory_id(&self, path: &std::path::Path) -> Option<Uuid> {
         let directory = self.shared.directories.iter().find(|it| it.path == path)?;

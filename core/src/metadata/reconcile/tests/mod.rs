@@ -161,6 +161,46 @@ fn assigned_replicas_are_opened_in_their_roles() {
 }
 
 #[test]
+fn only_replica_on_a_lost_disk_stays_offline_unless_the_topic_accepts_losses() {
+    let mut image = one_partition_in_each_role();
+    let lose = |partition_id, count| {
+        PartitionChangeRecord {
+            topic_id: OLD,
+            partition_id,
+            directories: Some(vec![Uuid::LOST_DIR; count]),
+            ..Default::default()
+        }
+        .into()
+    };
+    let lost = |image: &MetadataImage, is_standalone, directory, is_stored| {
+        let reconciler = Reconciler::new(image, NODE, is_standalone, &NO_FILE);
+        let names = reconciler.replicas_on_lost_disks(&[directory], &|_| is_stored);
+        Vec::from_iter(names.iter().map(|it| it.partition))
+    };
+    let registration = ottla_wire::metadata::RegisterBrokerRecord {
+        broker_id: NODE,
+        log_dirs: vec![OLD],
+        ..Default::default()
+    };
+    replay(&mut image, &[registration.into()]);
+    assert!(lost(&image, true, OLD, false).is_empty());
+    assert_eq!(lost(&image, true, NEW, false), [0, 1, 2, 3]);
+    assert!(lost(&image, false, NEW, false).is_empty());
+    replay(&mut image, &[lose(0, 1), lose(3, 2)]);
+    assert_eq!(lost(&image, false, OLD, false), [0]);
+    assert!(lost(&image, false, OLD, true).is_empty());
+    let consent = ConfigRecord {
+        resource_type: ResourceType::Topic as i8,
+        resource_name: "t".into(),
+        name: "unclean.leader.election.enable".into(),
+        value: Some("true".into()),
+        ..Default::default()
+    };
+    replay(&mut image, &[consent.into()]);
+    assert!(lost(&image, false, OLD, false).is_empty());
+}
+
+#[test]
 fn standalone_node_opens_only_what_it_leads_and_keeps_its_other_replicas() {
     let image = one_partition_in_each_role();
     let stored = Stored::from([open("t", 2, OLD), open("t", 3, OLD)]);
