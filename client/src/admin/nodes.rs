@@ -137,13 +137,13 @@ impl<I: Io> Admin<I> {
     }
 
     /// Has a broker read its object store. `None` if it has no store, or does not support the
-    /// check. Success has those of `topics` that only another copy of the cluster has tiered.
+    /// check.
     #[doc(hidden)]
     pub async fn check_object_store(
         &self,
         broker: i32,
         topics: &[String],
-    ) -> Result<Option<Result<Vec<String>, String>>, AdminError> {
+    ) -> Result<Option<Result<check::Report, String>>, AdminError> {
         let request = |version: i16| DescribeLogDirsRequest {
             topics: Some(Vec::new()),
             // Version 1 has no tagged fields.
@@ -158,7 +158,7 @@ impl<I: Io> Admin<I> {
         let (_, response) = call.await?;
         BrokerError::check(response.error_code, None)?;
         let text = check::text(&response.unknown_tagged_fields);
-        let found = check::untiered(&response.unknown_tagged_fields);
+        let found = check::Report::decode(&response.unknown_tagged_fields);
         Ok(text.map(|it| it.is_empty().then_some(found).ok_or_else(|| it.to_owned())))
     }
 

@@ -285,6 +285,14 @@ fn take_over_names_a_topic_that_was_tiered_after_the_backup() {
     let second = data.join("t-0/00000000000000000001.log");
     until("local retention", || !second.exists());
     assert!(node.terminate().success());
+    let node = start(&copy);
+    let refused = tool(&node, "tiered take-over --yes").output().unwrap();
+    let message = String::from_utf8_lossy(&refused.stderr);
+    assert!(
+        !refused.status.success() && message.contains("has nothing of this cluster"),
+        "{message}"
+    );
+    assert!(node.terminate().success());
     fs::rename(
         dir.path().join("data-remote"),
         dir.path().join("copy-remote"),

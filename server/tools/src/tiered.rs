@@ -93,6 +93,9 @@ pub(crate) fn run(args: TieredArgs) -> ExitCode {
                 };
                 let admin = cluster.session(&io).await?.admin()?;
                 let topics = describe_topics(&admin).await?;
+                if !accept_loss {
+                    check_history(&admin).await?;
+                }
                 if !skip_untiered {
                     check_untiered(&admin, &topics.untiered).await?;
                 }
@@ -115,28 +118,59 @@ pub(crate) fn run(args: TieredArgs) -> ExitCode {
     })
 }
 
+/// One broker with a store is enough, and a restored cluster may list absent ones.
+async fn check_store(
+    admin: &Admin<RealIo>,
+    topics: &[String],
+) -> Result<Option<check::Report>, String> {
+    let mut result = Ok(None);
+    for broker in admin
+        .describe_cluster()
+        .await
+        .map_err(|it| it.to_string())?
+        .brokers
+    {
+        result = match admin.check_object_store(broker.id, topics).await {
+            Ok(None) => continue,
+            Ok(Some(checked)) => checked.map(Some),
+            Err(error) => Err(error.to_string()),
+        };
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
+}
+
+/// Fails if the URL may be mistyped.
+async fn check_history(admin: &Admin<RealIo>) -> Result<(), Failure> {
+    let report = check_store(admin, &[]).await.map_err(|why| {
+        Failure::new(format!("cannot read the store: {why}"))
+            .hint("`ottla doctor` checks the store")
+    })?;
+    match report.map(|it| it.history) {
+        Some(check::History::Empty) => {
+            let hint = "check ottla.remote.storage.url; if nothing was tiered, or the store is lost, pass --accept-loss";
+            return Err(Failure::new("the store has nothing of this cluster").hint(hint));
+        }
+        Some(check::History::Own) => tool::note(
+            "No other copy of this cluster has claimed the store. If you expected one, check ottla.remote.storage.url.",
+        ),
+        _ => {}
+    }
+    Ok(())
+}
+
 /// Fails if the original has tiered one of `topics` after the backup was made.
 async fn check_untiered(admin: &Admin<RealIo>, topics: &[String]) -> Result<(), Failure> {
     let mut found = Vec::new();
-    let brokers = admin.describe_cluster().await?.brokers;
     for batch in topics.chunks(check::TOPICS_MAX) {
-        // One broker with a store is enough, and a restored cluster may list absent ones.
-        let mut result = Ok(Vec::new());
-        for broker in &brokers {
-            result = match admin.check_object_store(broker.id, batch).await {
-                Ok(None) => continue,
-                Ok(Some(checked)) => checked,
-                Err(error) => Err(error.to_string()),
-            };
-            if result.is_ok() {
-                break;
-            }
-        }
-        found.extend(result.map_err(|why| {
+        let report = check_store(admin, batch).await.map_err(|why| {
             Failure::new(format!("cannot check which topics the store has: {why}")).hint(
                 "`ottla doctor` checks the store; --skip-untiered continues without this check",
             )
-        })?);
+        })?;
+        found.extend(report.into_iter().flat_map(|it| it.untiered));
     }
     if found.is_empty() {
         return Ok(());

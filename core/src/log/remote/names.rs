@@ -46,10 +46,14 @@ pub fn topic_marker(topic: Uuid) -> String {
     format!("{TOPICS}/{topic}")
 }
 
+/// The directory of all topics.
+#[doc(hidden)]
+pub const LOGS: &str = "logs";
+
 /// The directory of all objects of a topic.
 #[must_use]
 pub fn topic_directory(topic: Uuid) -> String {
-    format!("logs/{topic}")
+    format!("{LOGS}/{topic}")
 }
 
 /// The directory of a partition's objects.

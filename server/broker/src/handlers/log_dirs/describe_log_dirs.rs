@@ -53,9 +53,7 @@ pub async fn handle<I: Io>(
             .await
             .unwrap_or(Err(io::ErrorKind::TimedOut.into()))
         {
-            Ok(found) => {
-                fields.extend([check::field(String::new()), check::untiered_field(&found)])
-            }
+            Ok(report) => fields.extend(report.fields()),
             Err(error) => fields.push(check::field(error.to_string())),
         }
     }
@@ -66,26 +64,29 @@ pub async fn handle<I: Io>(
     }
 }
 
-/// Returns those of `topics` that have records in the store, although the ledger lacks them.
-async fn check_store<'a, I: Io>(
+async fn check_store<I: Io>(
     broker: &Broker<I>,
     remote: &Remote<I>,
-    topics: &'a str,
-) -> io::Result<Vec<&'a str>> {
-    remote.store.check().await?;
+    topics: &str,
+) -> io::Result<check::Report> {
+    let owner = remote.store.check().await?;
+    let mut history = check::History::of(Ledger::of(&broker.metadata.cache.image()), owner);
+    if history == check::History::Empty && !remote.store.list(names::LOGS).await?.is_empty() {
+        history = check::History::Plausible;
+    }
     let unrecorded_id = |name: &str| {
         let image = broker.metadata.cache.image();
         Some(image.topic(name)?.id).filter(|id| !Ledger::of(&image).has_topic(*id))
     };
-    let mut found = Vec::new();
+    let mut untiered = Vec::new();
     for name in topics.lines().take(check::TOPICS_MAX) {
         if let Some(id) = unrecorded_id(name)
             && check::has_records(&remote.store.list(&names::topic_directory(id)).await?)
         {
-            found.push(name);
+            untiered.push(name.into());
         }
     }
-    Ok(found)
+    Ok(check::Report { untiered, history })
 }
 
 async fn describe<I: Io>(

@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use ottla_core::{
-    log::remote::{Pace, names},
+    log::remote::{Pace, claim::Owner, names},
     time::Instant,
 };
 use ottla_io::{
@@ -307,15 +307,15 @@ impl<I: Io> Store<I> {
 
     /// Reads the owner, which a new store lacks. It writes nothing, but also fails if a write has
     /// failed and [`Self::probe`] has never passed.
-    pub(crate) async fn check(&self) -> Result<()> {
-        self.get(names::OWNER).await?;
+    pub(crate) async fn check(&self) -> Result<Option<Owner>> {
+        let owner = self.get(names::OWNER).await?;
         let errors = &self.counters(Operation::Commit).errors;
         if errors.load(Ordering::Relaxed) > 0 && !self.has_passed_probe.initialized() {
             return Err(Error::other(
                 "its last write test failed, and its log says why",
             ));
         }
-        Ok(())
+        Ok(owner.map(|it| Owner::decode(&it.0)))
     }
 
     /// Succeeds once the store has shown that it enforces the conditions of a write. Some
