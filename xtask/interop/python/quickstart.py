@@ -92,7 +92,12 @@ def rust_reads(file):
 
 
 def stream(file):
-    build("-p", "ottla-client", "--example", "page_views")
+    if ALL:
+        # The workspace's features reuse the build of the tests.
+        build("--workspace", "--example", "page_views")
+        file.write_text(file.read_text().replace("cargo run -q -p ottla-client --example page_views --", "target/debug/examples/page_views"))
+    else:
+        build("-p", "ottla-client", "--example", "page_views")
     for count, page in re.findall(r"(?m)^ *(\d+)  (/.*)$", "\n".join(run(["bash", "-e", file], cwd=ROOT))):
         counted[page] += int(count)
     assert sum(counted.values()) == 1000, f"{counted}: not all of 1000 views were counted"
@@ -105,8 +110,9 @@ def hdfs(file):
 
 def load(file):
     """With a loader that is not optimised, which takes four minutes less to build. One that goes on for ever is stopped."""
-    build("-p", "ottla-load")
-    text = file.read_text().replace("build --release", "build").replace("--topic", f"--bootstrap-server {BOOTSTRAP} --topic")
+    # The caller has built it with the workspace's features.
+    text = file.read_text().replace("cargo build --release -p ottla-load", "").replace("cargo run -q -p ottla-load --", "ottla-load")
+    text = text.replace("--topic", f"--bootstrap-server {BOOTSTRAP} --topic")
     file.write_text(re.sub(r"ottla-load(?= .* --follow)", "timeout --preserve-status 5 ottla-load", text))
     path = f"{ROOT}/target/debug:{os.environ['PATH']}"
     told = run(["bash", "-e", file], cwd=ROOT, env={**os.environ, "PATH": path})
