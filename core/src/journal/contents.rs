@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | has no frame of the journal that issued the token | `Missing` | yes |
 //! | names a directory that has neither a token nor a release | `TokenRemoved` | yes |
+//! | names a directory with a later token than that one has had | `Outdated` | yes |
 //! | is shorter than it durably was | `Truncated` | yes |
 //! | lacks a needed frame before the newest | `Damaged` | yes |
 //! | has a frame with one wrong sector after the newest | none: its parity restores it | no |
@@ -59,6 +60,11 @@ pub enum Defect {
          removed, so acknowledged records may be lost"
     )]
     TokenRemoved,
+    /// The directory is an earlier copy of the one that wrote the entries.
+    #[error(
+        "the partition's directory is older than the journal, so acknowledged records may be lost"
+    )]
+    Outdated,
 }
 
 impl Defect {
@@ -77,7 +83,9 @@ pub struct Contents {
     journals: Vec<(JournalId, Option<Defect>)>,
     /// Whether the file consists of frames and zeros.
     is_plain: bool,
-    claims: BTreeSet<Claim>,
+    claims: BTreeSet<(Claim, u32)>,
+    /// The journal of the claims.
+    id: JournalId,
 }
 
 impl Contents {
@@ -128,6 +136,7 @@ impl Contents {
                 .collect(),
             entries,
             claims,
+            id: first_id.unwrap_or_default(),
         })
     }
 
@@ -137,9 +146,26 @@ impl Contents {
         &self.entries
     }
 
-    /// Whether the partition directory with this name has written entries.
-    pub(super) fn names(&self, dir: &str) -> bool {
-        self.claims.contains(&Claim::new(dir))
+    /// Whether a partition directory with this name has written entries with a later token than
+    /// all of `tokens`.
+    pub(super) fn has_later_entries(
+        &self,
+        dir: &str,
+        mut tokens: impl Iterator<Item = Token>,
+    ) -> bool {
+        let claim = Claim::new(dir);
+        let latest = self
+            .claims
+            .range((claim, 0)..=(claim, u32::MAX))
+            .next_back();
+        latest.is_some_and(|(_, number)| {
+            !tokens.any(|it| self.id.has_issued(it) && it >= self.id.token((*number).into()))
+        })
+    }
+
+    /// A token that precedes all that this journal has issued.
+    pub(super) fn unused_token(&self) -> Token {
+        self.id.token(0)
     }
 
     /// The most severe defect for a partition that has these token files.

@@ -9,6 +9,7 @@
 //! repeats bytes that its segment still has at that position for as long as its token file exists,
 //! so replaying an old one is harmless. Version 1 has no stamp, and a CRC-32C of only the body.
 //! A later entry with the token 0 is padding, or has a [`Claim`] in place of the base offset.
+//! Its position is then the number of that directory's token, or 0 if that is unknown.
 
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 
@@ -25,7 +26,8 @@ pub const JOURNAL_FILE: &str = "ottla-journal";
 #[doc(hidden)]
 pub const GUARD_DIR: &str = "ottla-journal-needed";
 
-/// An empty file in a partition directory that has given up its tokens, or has never had one.
+/// An empty file in a partition directory that needs no entry under its name: it is new, or its
+/// loss was accepted. With a token as a suffix, that holds only up to this token.
 #[doc(hidden)]
 pub const RELEASED_FILE: &str = "ottla-released";
 
@@ -60,6 +62,10 @@ impl JournalId {
 
     pub(super) fn token(self, number: i64) -> Token {
         Token(self.0 + number % Self::TOKENS_MAX)
+    }
+
+    pub(super) fn number_of(self, token: Token) -> u32 {
+        u32::try_from(token.0.saturating_sub(self.0)).unwrap_or(0)
     }
 
     pub(super) fn has_issued(self, token: Token) -> bool {
@@ -149,6 +155,24 @@ impl Token {
         alloc::format!("{COPY_PREFIX}{}", self.0)
     }
 
+    /// The name of the [`RELEASED_FILE`] for a token, or for all tokens.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn released_name(token: Option<Self>) -> String {
+        token.map_or_else(
+            || RELEASED_FILE.into(),
+            |it| alloc::format!("{RELEASED_FILE}-{}", it.0),
+        )
+    }
+
+    /// The inverse of [`Token::released_name`].
+    pub(super) fn of_released(name: &str) -> Option<Option<Self>> {
+        match name.strip_prefix(RELEASED_FILE)? {
+            "" => Some(None),
+            suffix => Some(Some(Self(suffix.strip_prefix('-')?.parse().ok()?))),
+        }
+    }
+
     /// The tokens of a partition directory with these files. Copies count only while the guard
     /// proves that no other program has changed the log.
     #[doc(hidden)]
@@ -184,8 +208,8 @@ impl Claim {
     }
 
     /// The header of the claim's entry.
-    pub(super) fn header(self) -> (Token, i64, u32) {
-        (Token(0), self.0, 0)
+    pub(super) fn header(self, token_number: u32) -> (Token, i64, u32) {
+        (Token(0), self.0, token_number)
     }
 }
 
@@ -278,10 +302,13 @@ pub(super) struct Frame {
 }
 
 impl Frame {
-    pub(super) fn claims(&self) -> impl Iterator<Item = Claim> {
+    /// Each with the number of its token.
+    pub(super) fn claims(&self) -> impl Iterator<Item = (Claim, u32)> {
         let mut body = self.entries.clone();
         let entries = core::iter::from_fn(move || take_entry(&mut body));
-        entries.filter_map(|it| (it.token == Token(0)).then_some(Claim(it.segment)))
+        entries.filter_map(|it| {
+            (it.token == Token(0)).then_some((Claim(it.segment), it.position as u32))
+        })
     }
 
     pub(super) fn into_entries(mut self) -> impl Iterator<Item = Entry> {

@@ -236,7 +236,8 @@ impl Journal {
                 let frame = entry.and_then(|(pieces, at)| {
                     // The claim shares the frame of the oldest needed entry, and so lasts as long.
                     if let (None, Some(claim)) = (active.next_pinned, active.claim) {
-                        self.ring.push(claim.header(), &[])?;
+                        self.ring
+                            .push(claim.header(self.ring.id.number_of(active.token)), &[])?;
                     }
                     self.ring.push((active.token, segment, at), pieces)
                 });

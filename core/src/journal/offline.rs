@@ -99,10 +99,9 @@ impl OfflineReplay {
                 return Vec::new();
             }
         }
-        // A void copy would count again under the next guard.
-        let all = Token::all(replayer.files.iter().map(|it| it.name.as_str()), true);
+        let all = recovery::all_tokens(replayer.files);
         if !all.is_empty() {
-            let ops = recovery::remove(&all);
+            let ops = recovery::remove(&all, false);
             self.removals
                 .extend(ops.map(|op| OfflineStep::Partition(dir.into(), op)));
         }

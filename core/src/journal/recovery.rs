@@ -2,8 +2,8 @@
 //!
 //! A token goes only after the segments durably have its entries. The driver performs the steps in
 //! order, and stops at the first error. A later attempt starts again from a new listing.
-//! A token's files become [`RELEASED_FILE`], so a directory that the journal names always has one
-//! of the three. If it has none, that is a loss.
+//! A token's files become its [`RELEASED_FILE`](super::RELEASED_FILE), so a directory always has a
+//! file of the last token under which the journal names it. If it has none, that is a loss.
 //!
 //! | a [`Replayer`] finds | the segments | the tokens | the log |
 //! |---|---|---|---|
@@ -14,7 +14,7 @@
 
 use alloc::{string::String, vec::Vec};
 
-use super::{Contents, Defect, RELEASED_FILE, Release, Replay, Token, replay};
+use super::{Contents, Defect, Release, Replay, Token, replay};
 use crate::log::{FileName, Listed};
 
 /// An operation on a partition directory.
@@ -22,8 +22,8 @@ use crate::log::{FileName, Listed};
 pub enum FileOp {
     /// Write to this segment and sync it, unless the operator has deleted it.
     Restore(i64, Vec<Replay>),
-    /// Rename this file to [`RELEASED_FILE`] if it exists.
-    Release(String),
+    /// Rename this file to [`Token::released_name`] if it exists.
+    Release(String, Option<Token>),
     /// Sync the directory.
     SyncDir,
 }
@@ -48,7 +48,7 @@ impl Release {
             Self::Done => Some(Vec::new()),
             Self::Token { token, segment } => {
                 let sync = segment.map(Step::SyncSegment).into_iter();
-                Some(sync.chain(leave(&[token], true)).collect())
+                Some(sync.chain(leave(&[token], true, false)).collect())
             }
             Self::Replay => None,
         }
@@ -60,8 +60,8 @@ impl Release {
 pub struct Replayer<'a> {
     pub(super) files: &'a [Listed],
     tokens: Vec<Token>,
-    /// Whether the directory has records, but neither a token nor a release.
-    is_unmarked: bool,
+    /// Whether the directory must have a file of its last token in the journal.
+    is_comparable: bool,
     dir: &'a str,
     is_lost: bool,
 }
@@ -74,10 +74,11 @@ impl<'a> Replayer<'a> {
         let is_log =
             |it: &Listed| matches!(FileName::parse(&it.name), Some((FileName::Log(_), None)));
         Self {
-            is_unmarked: is_guard_whole
-                && tokens.is_empty()
-                && files.iter().all(|it| it.name != RELEASED_FILE)
-                && files.iter().any(|it| has_data(it) && is_log(it)),
+            is_comparable: is_guard_whole
+                && releases(files).all(|it| it.is_some())
+                && (!tokens.is_empty()
+                    || released(files).is_some()
+                    || files.iter().any(|it| has_data(it) && is_log(it))),
             dir,
             files,
             tokens,
@@ -94,16 +95,30 @@ impl<'a> Replayer<'a> {
     /// Whether the result depends on the journal's contents.
     #[must_use]
     pub fn needs_contents(&self) -> bool {
-        self.has_tokens() || self.is_unmarked
+        self.has_tokens() || self.is_comparable
     }
 
     /// Why the journal may lack entries for the partition.
     #[must_use]
     pub fn defect(&self, contents: &Contents) -> Option<Defect> {
-        if self.is_unmarked && contents.names(self.dir) {
-            return Some(Defect::TokenRemoved);
+        let had = self
+            .tokens
+            .iter()
+            .copied()
+            .chain(releases(self.files).flatten());
+        match contents.defect(&self.tokens) {
+            Some(defect) if defect.is_loss() => Some(defect),
+            defect if !self.is_comparable || !contents.has_later_entries(self.dir, had) => defect,
+            _ if self.has_tokens() || released(self.files).is_some() => Some(Defect::Outdated),
+            _ => Some(Defect::TokenRemoved),
         }
-        contents.defect(&self.tokens)
+    }
+
+    /// The token to create in a directory that was moved away from the journal with these
+    /// `contents`, if it lacks entries. Each start then finds that loss, wherever the directory is.
+    #[must_use]
+    pub fn evidence_of_loss(&self, contents: &Contents) -> Option<Token> {
+        (!self.has_tokens() && self.defect(contents).is_some()).then(|| contents.unused_token())
     }
 
     /// Whether the partition has written to this journal, which may be another log directory's.
@@ -130,7 +145,9 @@ impl<'a> Replayer<'a> {
         match self.defect(contents) {
             _ if self.is_lost => Ok(restore.collect()),
             Some(defect) if defect.is_loss() => Err(defect),
-            _ => Ok(restore.chain(discard(self.files, is_guarded)).collect()),
+            _ => Ok(restore
+                .chain(leave(&all_tokens(self.files), is_guarded, false))
+                .collect()),
         }
     }
 
@@ -148,22 +165,37 @@ impl<'a> Replayer<'a> {
 /// The steps that void all entries of the partition with these files, without a replay.
 #[must_use]
 pub fn discard(files: &[Listed], is_guarded: bool) -> Vec<Step> {
-    let tokens = Token::all(files.iter().map(|it| it.name.as_str()), true);
-    leave(&tokens, is_guarded).collect()
+    leave(&all_tokens(files), is_guarded, true).collect()
 }
 
-fn leave(tokens: &[Token], is_guarded: bool) -> impl Iterator<Item = Step> {
+/// The token of the release whose file the directory's next token replaces.
+#[must_use]
+pub fn released(files: &[Listed]) -> Option<Token> {
+    releases(files).min().flatten()
+}
+
+fn releases(files: &[Listed]) -> impl Iterator<Item = Option<Token>> {
+    files.iter().filter_map(|it| Token::of_released(&it.name))
+}
+
+/// Includes void copies, which would count again under the next guard.
+pub(super) fn all_tokens(files: &[Listed]) -> Vec<Token> {
+    Token::all(files.iter().map(|it| it.name.as_str()), true)
+}
+
+fn leave(tokens: &[Token], is_guarded: bool, accepts_loss: bool) -> impl Iterator<Item = Step> {
     // An earlier attempt may have removed a token file without syncing that.
-    let ops = remove(tokens).filter(move |_| is_guarded || !tokens.is_empty());
+    let ops = remove(tokens, accepts_loss).filter(move |_| is_guarded || !tokens.is_empty());
     ops.map(Step::File).chain([Step::Leave])
 }
 
-/// Durably voids the entries of these tokens.
-pub(super) fn remove(tokens: &[Token]) -> impl Iterator<Item = FileOp> {
-    let names = tokens
-        .iter()
-        .flat_map(|it| [it.copy_name(), it.file_name()]);
-    names.map(FileOp::Release).chain([FileOp::SyncDir])
+/// Durably voids the entries of these tokens, and with `accepts_loss` those of later ones too.
+pub(super) fn remove(tokens: &[Token], accepts_loss: bool) -> impl Iterator<Item = FileOp> {
+    let release = move |it: &Token| {
+        [it.copy_name(), it.file_name()]
+            .map(|name| FileOp::Release(name, (!accepts_loss).then_some(*it)))
+    };
+    tokens.iter().flat_map(release).chain([FileOp::SyncDir])
 }
 
 /// The highest recovery point that holds without the journal: the last segment's base offset.

@@ -48,7 +48,12 @@ impl Entry {
     /// `other` entry. That one's checkpoints then apply, so that an outdated copy is recognised.
     #[must_use]
     pub fn was_moved_from(self, other: Self, stored: Uuid) -> bool {
-        self.id.is_none() && self.end.unwrap_or(0) == 0 && other.id == Some(stored)
+        // After a crash, an entry without an id may be left from an earlier topic.
+        let is_only_entry =
+            self.end.is_none() && other.was_clean && other.listed() == Some(UNKNOWN_TOPIC);
+        self.id.is_none()
+            && self.end.unwrap_or(0) == 0
+            && (other.id == Some(stored) || is_only_entry)
     }
 
     /// Whether records may be lost if the replica has no directory, or one that `is_deleted`.

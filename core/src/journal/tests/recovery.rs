@@ -51,7 +51,7 @@ impl<'a> Directory<'a> {
                     put(&mut segment.durable, it.position, &it.pieces.concat());
                 }
             }
-            Step::File(FileOp::Release(name)) => {
+            Step::File(FileOp::Release(name, _)) => {
                 self.names.retain(|it| *it != name);
                 segment.token = None;
             }
@@ -112,6 +112,31 @@ proptest! {
         let is_whole = it.durable.starts_with(&it.cached[..it.acknowledged]);
         prop_assert!(is_whole || defect("t-0", 1) == Some(Defect::TokenRemoved));
         prop_assert_eq!((defect("t-0", 2), defect("t-1", 1)), (None, None));
+    }
+
+    #[test]
+    fn earlier_copy_of_a_directory_is_reported_and_the_current_one_never_is(
+        ops in proptest::collection::vec(op(), 0..300),
+    ) {
+        let (mut model, mut tokens) = (journaling(), Vec::from([Token::new(4)]));
+        for op in &ops {
+            model.journal.name_directory(0, "t-0");
+            tokens.extend(model.segments[0].token);
+            model.apply(op);
+        }
+        tokens.dedup();
+        let (journal, it) = (parse(&model.file), &model.segments[0]);
+        let is_whole = it.durable.starts_with(&it.cached[..it.acknowledged]);
+        for token in &tokens {
+            for name in [token.file_name(), Token::released_name(Some(*token))] {
+                let files = [Listed { name, len: 0 }];
+                let defect = Replayer::new("t-0", &files, true).defect(&journal);
+                match Some(token) == tokens.last() {
+                    true => prop_assert_ne!(defect, Some(Defect::Outdated)),
+                    false => prop_assert!(is_whole || defect == Some(Defect::Outdated)),
+                }
+            }
+        }
     }
 
     #[test]

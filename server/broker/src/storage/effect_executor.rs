@@ -58,6 +58,8 @@ pub(super) struct LogLocation<I: Io> {
     /// The disk space reserved for metadata.
     pub(super) reserves: Arc<Reserves>,
     pub(super) journal: Arc<DirectoryJournal>,
+    /// See [`ottla_core::journal::recovery::released`].
+    pub(super) released: Arc<std::sync::Mutex<Option<ottla_core::journal::Token>>>,
     /// The offset below which sockets may refer to the segments' pages.
     pub(super) sent_end: Arc<AtomicI64>,
     /// The index of the log directory.
@@ -81,6 +83,7 @@ impl<I: Io> Clone for LogLocation<I> {
             verifications: self.verifications.clone(),
             reserves: Arc::clone(&self.reserves),
             journal: Arc::clone(&self.journal),
+            released: Arc::clone(&self.released),
             sent_end: Arc::clone(&self.sent_end),
             directory: self.directory,
             is_metadata: self.is_metadata,

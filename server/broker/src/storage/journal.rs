@@ -17,9 +17,9 @@ pub use ottla_core::journal::offline::JournalRecovery;
 use ottla_core::{
     journal::{
         Contents, FrameWrite, GUARD_DIR, JOURNAL_FILE, Job, Journal, PartitionId, RELEASED_FILE,
-        Release,
+        Release, Token,
         guard::Guard,
-        recovery::{Replayer, Step},
+        recovery::{FileOp, Replayer, Step},
     },
     log::{FileName, Listed},
     marks,
@@ -288,6 +288,28 @@ impl DirectoryJournal {
 }
 
 impl<I: Io> LogLocation<I> {
+    pub(super) fn released(&self) -> MutexGuard<'_, Option<Token>> {
+        self.released.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Compares a directory that was moved by hand with the journal that it has left.
+    pub(super) async fn check_former_journal(&self, former: &DirectoryJournal) -> io::Result<()> {
+        let (disk, files) = (
+            self.io.disk(),
+            super::recovery::list(&self.io, &self.dir).await?,
+        );
+        let contents = former.contents(disk).await?;
+        if let Some(token) = former
+            .replayer(&self.dir, &files)
+            .evidence_of_loss(&contents)
+        {
+            disk.open(&self.dir.join(token.file_name()), OpenMode::Create)
+                .await?;
+            disk.sync_dir(&self.dir).await?;
+        }
+        Ok(())
+    }
+
     /// See [`Journal::on_write`].
     pub(super) fn on_segment_write(&self, at: (i64, u64), pieces: Option<&[Bytes]>) {
         let mut state = self.journal.state();
@@ -341,11 +363,8 @@ impl<I: Io> LogLocation<I> {
         if is_created {
             // The token is valid without its copy.
             let copy = self.dir.join(token.copy_name());
-            if disk
-                .rename(&self.dir.join(RELEASED_FILE), &copy)
-                .await
-                .is_err()
-            {
+            let released = Token::released_name(*self.released());
+            if disk.rename(&self.dir.join(released), &copy).await.is_err() {
                 _ = disk.open(&copy, OpenMode::Create).await;
             }
         }
@@ -385,7 +404,12 @@ impl<I: Io> LogLocation<I> {
         for step in steps {
             match step {
                 Step::SyncSegment(segment) => self.sync_segment(segment).await?,
-                Step::File(op) => replay::perform(&self.io, &self.dir, op).await?,
+                Step::File(op) => {
+                    if let FileOp::Release(_, token) = op {
+                        *self.released() = token;
+                    }
+                    replay::perform(&self.io, &self.dir, op).await?;
+                }
                 Step::Leave => self.journal.remove(self.number),
             }
         }

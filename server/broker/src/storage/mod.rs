@@ -636,6 +636,7 @@ impl<I: Io> Shared<I> {
             verifications: self.verifications.clone(),
             reserves: Arc::clone(&self.reserves),
             journal: Arc::clone(&directory.journal),
+            released: Arc::default(),
             sent_end: Arc::default(),
             directory: index,
             is_in_cluster: self.settings.is_shared,

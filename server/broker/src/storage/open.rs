@@ -27,6 +27,7 @@ use super::{
     effect_executor::LogLocation,
     files::OpenFiles,
     hosted_partition::{HostedPartition, StoredTopicId},
+    journal::DirectoryJournal,
     moving::{FoundCopy, Moves},
     offline_dirs::OfflineLogDirs,
     partition_dirs::{self, DirKind},
@@ -447,6 +448,7 @@ impl<I: Io> Shared<I> {
             entry: it.entry(&found.name, directory.was_clean),
             log_state: it.log_state(topic, *partition, clean && directory.was_clean),
             confirmed: Arc::clone(&it.confirmed),
+            journal: Arc::clone(&directory.journal),
         };
         let all = checkpoints
             .iter()
@@ -469,6 +471,29 @@ struct Listing {
     entry: Entry,
     log_state: CheckpointedState,
     confirmed: Arc<ConfirmedOffsets>,
+    journal: Arc<DirectoryJournal>,
+}
+
+/// The listing of the log directory that a partition has come from, if it has moved.
+async fn former_listing<'a, I: Io>(
+    listings: &'a [Listing],
+    location: &LogLocation<I>,
+    topic: StoredTopicId,
+) -> std::io::Result<Option<&'a Listing>> {
+    let Some((id, here)) = topic.id().zip(listings.get(location.directory)) else {
+        return Ok(None);
+    };
+    let former = listings
+        .iter()
+        .find(|it| here.entry.was_moved_from(it.entry, id));
+    // The broker's own moves are checkpointed in their target first.
+    if let Some(former) = former.filter(|it| here.entry.end.is_none() && it.journal.is_guarded()) {
+        Box::pin(recovery::retry(&location.io, || {
+            location.check_former_journal(&former.journal)
+        }))
+        .await?;
+    }
+    Ok(former)
 }
 
 /// The inputs for one partition's recovery.
@@ -506,14 +531,13 @@ impl<I: Io> RecoveryJob<I> {
         if !marking.may_recover() {
             return host(name, location, Start::Corrupt, config, log_state);
         }
-        let source = topic
-            .id()
-            .zip(listings.get(directory))
-            .and_then(|(id, here)| {
-                listings
-                    .iter()
-                    .find(|it| here.entry.was_moved_from(it.entry, id))
-            });
+        let source = match former_listing(&listings, &location, topic).await {
+            Ok(source) => source,
+            Err(error) => {
+                tracing::error!(partition = %name, %error, "failed to check a moved partition against its former journal; stop the node and move it back");
+                return host(name, location, Start::Corrupt, config, log_state);
+            }
+        };
         let (log_state, confirmed) =
             source.map_or((log_state, &confirmed), |it| (it.log_state, &it.confirmed));
         let origin = (topic, log_state.first_dirty);

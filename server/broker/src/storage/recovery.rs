@@ -11,7 +11,10 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use ottla_core::{
     batch::BatchHeader,
-    journal::{Defect, Release, Token, recovery::discard},
+    journal::{
+        Defect, Release, Token,
+        recovery::{discard, released},
+    },
     limits,
     log::{
         Audit, Effect, FileName, HeaderWalk, Listed, Log, Recovered, Recovery, RecoveryError,
@@ -219,6 +222,7 @@ pub(super) async fn open<I: Io>(
 ) -> Result<Partition, RecoverError> {
     let now = location.io.expiry_now();
     let (mut files, lost_end) = list_without_journal(location, name, &mut log_state).await?;
+    *location.released() = released(&files);
     if files.iter().any(|file| file.name == MOVE_MARKER_FILE) {
         moving::ensure_marked_active(&location.io, &location.dir).await?;
     }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use ottla_core::{
-    journal::{Contents, JOURNAL_FILE, RELEASED_FILE, recovery::FileOp},
+    journal::{Contents, JOURNAL_FILE, Token, recovery::FileOp},
     log::FileName,
     marks,
 };
@@ -35,8 +35,8 @@ pub(super) async fn perform<I: Io>(io: &I, dir: &Path, op: FileOp) -> io::Result
             }
             file.sync_data().await
         }
-        FileOp::Release(name) => {
-            let (from, to) = (dir.join(name), dir.join(RELEASED_FILE));
+        FileOp::Release(name, token) => {
+            let (from, to) = (dir.join(name), dir.join(Token::released_name(token)));
             match io.disk().rename(&from, &to).await {
                 Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
                 // A release must work on any full disk. The next crash may then report a loss.

@@ -110,6 +110,7 @@ impl<I: Io> Mover<I> {
             dir: dir.clone(),
             anchor_advanced: Arc::clone(&to.anchor_advanced),
             journal: Arc::clone(&to.journal),
+            released: Arc::default(),
             directory: self.pending.to,
             ..LogLocation::clone(&from)
         };

@@ -97,31 +97,38 @@ fn stray_directory_of_an_interrupted_recovery_does_not_keep_a_new_replica_offlin
 
 #[test]
 fn shorter_copy_in_another_log_directory_does_not_lead() {
-    run(|io, dir| async move {
-        let (disk, mut both) = (io.disk(), settings(&dir));
-        both.log_dirs.push(dir.join("other"));
-        fill_without_id(&io, both.clone(), &dir).await;
-        disk.rename(&dir.join("saved"), &dir.join(METADATA))
-            .await
-            .unwrap();
-        let (intact, moved) = (
-            disk.read(&dir.join(SEGMENT)).await.unwrap(),
-            dir.join("other/orders-0"),
-        );
-        disk.replace(&dir.join(SEGMENT), Vec::new().into())
-            .await
-            .unwrap();
-        disk.rename(&dir.join("data/orders-0"), &moved)
-            .await
-            .unwrap();
-        for _ in 0..2 {
-            let storage = Storage::open(io.clone(), both.clone()).await.unwrap();
-            assert!(storage.loss_alerts().contains_key(&name()));
-            storage.shutdown().await;
-        }
-        disk.replace(&moved.join("00000000000000000000.log"), intact)
-            .await
-            .unwrap();
-        assert_eq!(lead(&io, both).await.unwrap(), ["a"]);
-    });
+    for has_ids in [true, false] {
+        run(move |io, dir| async move {
+            let (disk, mut both) = (io.disk(), settings(&dir));
+            both.log_dirs.push(dir.join("other"));
+            fill_without_id(&io, both.clone(), &dir).await;
+            disk.rename(&dir.join("saved"), &dir.join(METADATA))
+                .await
+                .unwrap();
+            if !has_ids {
+                disk.remove_file(&dir.join("data/ottla-topics"))
+                    .await
+                    .unwrap();
+            }
+            let (intact, moved) = (
+                disk.read(&dir.join(SEGMENT)).await.unwrap(),
+                dir.join("other/orders-0"),
+            );
+            disk.replace(&dir.join(SEGMENT), Vec::new().into())
+                .await
+                .unwrap();
+            disk.rename(&dir.join("data/orders-0"), &moved)
+                .await
+                .unwrap();
+            for _ in 0..2 {
+                let storage = Storage::open(io.clone(), both.clone()).await.unwrap();
+                assert!(storage.loss_alerts().contains_key(&name()));
+                storage.shutdown().await;
+            }
+            disk.replace(&moved.join("00000000000000000000.log"), intact)
+                .await
+                .unwrap();
+            assert_eq!(lead(&io, both).await.unwrap(), ["a"]);
+        });
+    }
 }

@@ -256,6 +256,57 @@ fn journal_stays_while_its_partition_is_in_another_log_directory() {
     });
 }
 
+#[test]
+fn copy_from_before_a_crash_is_offline_in_any_log_directory_and_the_journal_stays() {
+    for place in ["data/orders-0", "other/orders-0"] {
+        run(move |io, dir| async move {
+            let (disk, mut both) = (io.disk(), settings(&dir));
+            both.log_dirs.push(dir.join("other"));
+            fill(&io, &dir.join("earlier")).await.shutdown().await;
+            fill_and_crash(&io, &dir).await;
+            disk.create_dir_all(&dir.join("data").join(GUARD_DIR))
+                .await
+                .unwrap();
+            let properties = disk.read(&dir.join("data/meta.properties")).await.unwrap();
+            let identity = ottla_core::log::checkpoint::parse_meta_properties(&properties).unwrap();
+            crate::storage::format_directory(&io, &dir.join("other"), &both, &identity.cluster_id)
+                .await
+                .unwrap();
+            let rename = async |from: &str, to: &str| {
+                disk.rename(&dir.join(from), &dir.join(to)).await.unwrap()
+            };
+            rename("earlier/data/ottla-topics", "data/ottla-topics").await;
+            rename("data/orders-0", "current").await;
+            rename("earlier/data/orders-0", place).await;
+            for _ in 0..2 {
+                let storage = Storage::open(io.clone(), both.clone()).await.unwrap();
+                assert_eq!(storage.replicas_without_files(), [name()]);
+                storage.shutdown().await;
+            }
+            rename(place, "outdated").await;
+            rename("current", "data/orders-0").await;
+            assert_eq!(restart_without_tail(&io, &dir).await, VALUES);
+        });
+    }
+}
+
+#[test]
+fn directory_keeps_only_the_file_of_its_last_release() {
+    run(|io, dir| async move {
+        for _ in 0..3 {
+            fill(&io, &dir).await.shutdown().await;
+        }
+        let files = io.disk().list(&dir.join("data/orders-0")).await.unwrap();
+        assert_eq!(
+            files
+                .iter()
+                .filter(|it| it.name.starts_with("ottla-released"))
+                .count(),
+            1
+        );
+    });
+}
+
 /// A crash of a release without `ottla-topics`, before any checkpoint had an offset above 0.
 async fn crash_without_topic_ids(io: &RealIo, dir: &Path) {
     fill_and_crash(io, dir).await;
