@@ -293,6 +293,7 @@ fn take_over_names_a_topic_that_was_tiered_after_the_backup() {
         "{message}"
     );
     assert!(node.terminate().success());
+    _ = fs::remove_dir_all(dir.path().join("copy-remote"));
     fs::rename(
         dir.path().join("data-remote"),
         dir.path().join("copy-remote"),

@@ -144,10 +144,10 @@ async fn check_store(
 
 /// Fails if the URL may be mistyped.
 async fn check_history(admin: &Admin<RealIo>) -> Result<(), Failure> {
-    let report = check_store(admin, &[]).await.map_err(|why| {
-        Failure::new(format!("cannot read the store: {why}"))
-            .hint("`ottla doctor` checks the store")
-    })?;
+    let report = check_store(admin, &[]).await.unwrap_or_else(|why| {
+        tool::note(&format!("The take-over will wait for the store: {why}"));
+        None
+    });
     match report.map(|it| it.history) {
         Some(check::History::Empty) => {
             let hint = "check ottla.remote.storage.url; if nothing was tiered, or the store is lost, pass --accept-loss";
