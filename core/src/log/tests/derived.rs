@@ -330,3 +330,21 @@ fn roll_rewrites_the_snapshot_of_a_shutdown() {
             .any(|it| matches!(it, Effect::Replace { file, .. } if *file == snapshot))
     );
 }
+
+#[test]
+fn search_by_time_rejects_a_corrupt_batch_unless_its_records_are_deleted() {
+    use crate::log::{TimeAnswer, TimePlan, TimeTarget, find};
+    let (first, second) = (super::batch_of(0, 2, 10), super::batch_of(2, 2, 1000));
+    // The checksum starts at byte 17, and the last offset delta ends at byte 27.
+    for at in (17..23).chain(27..first.len()) {
+        let mut bytes = [&first[..], &second].concat();
+        bytes[at] ^= 1;
+        let search = |time, from| {
+            let plan =
+                TimePlan::without_index(TimeTarget::AtOrAfter(time), from..4, bytes.len() as u64);
+            find::search(&bytes.clone().into(), 0, &plan)
+        };
+        assert!(search(0, 0).is_err() && search(500, 0).is_err());
+        assert!(matches!(search(0, 2), Ok(TimeAnswer::Batch { bytes, .. }) if bytes == second));
+    }
+}
