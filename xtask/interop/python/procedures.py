@@ -235,6 +235,13 @@ def replace_a_disk(cluster: Cluster, page: Section) -> None:
     until(lambda: cluster.replicas("orders") == [[1, 2, 4]] * 2, "the moves")
     lose_disk(cluster[4])
     cluster[4].run(without_add_controller(page.block(0)))
+    cluster.create("single", [[4]])
+    lose_disk(cluster[4])
+    *replace, health = without_add_controller(page.block(0)).splitlines()
+    cluster[4].run("\n".join(replace))
+    cluster[4].run(f"{HEALTHY} 3s", status=1)
+    cluster.await_brokers([1, 2, 3, 4])
+    cluster[4].run(f"{page.span('--unclean')} single:0\n{health}")
     lead(cluster, 4, 1, 2)
 
 
