@@ -318,6 +318,28 @@ fn take_over_names_a_topic_that_was_tiered_after_the_backup() {
 }
 
 #[test]
+fn take_over_rejects_a_store_that_this_cluster_was_the_first_to_claim() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = with_remote_record(dir.path());
+    let run = |line| tool(&node, line).output().unwrap();
+    for line in [
+        "tiered take-over --yes",
+        "tiered take-over --yes --keep-store",
+    ] {
+        let refused = run(line);
+        let message = String::from_utf8_lossy(&refused.stderr);
+        assert!(
+            !refused.status.success() && message.contains("no other copy"),
+            "{message}"
+        );
+    }
+    succeed(&node, "tiered take-over --yes --own-store");
+    until("the take-over", || run("cluster health").status.success());
+    let read = run("consume t --from-beginning -n 2").stdout;
+    assert_eq!(read, [record(0), record(1)].concat().as_bytes());
+}
+
+#[test]
 fn consume_warns_once_of_a_missing_object_and_continues_when_it_returns() {
     let dir = tempfile::tempdir().unwrap();
     let node = with_remote_record(dir.path());

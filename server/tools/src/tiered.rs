@@ -52,6 +52,10 @@ enum TieredCommand {
         /// Their objects stay, unread.
         #[arg(long)]
         skip_untiered: bool,
+        /// Continue although this cluster was the first to claim the store. After a restore, that
+        /// means that the URL is not the original's.
+        #[arg(long)]
+        own_store: bool,
         /// Do not ask whether the topics' retention may apply to the store.
         #[arg(long, short)]
         yes: bool,
@@ -84,6 +88,7 @@ pub(crate) fn run(args: TieredArgs) -> ExitCode {
                 accept_loss,
                 keep_store,
                 skip_untiered,
+                own_store,
                 yes,
             } => {
                 let terms = match (accept_loss, keep_store) {
@@ -94,7 +99,7 @@ pub(crate) fn run(args: TieredArgs) -> ExitCode {
                 let admin = cluster.session(&io).await?.admin()?;
                 let topics = describe_topics(&admin).await?;
                 if !accept_loss {
-                    check_history(&admin).await?;
+                    check_history(&admin, own_store).await?;
                 }
                 if !skip_untiered {
                     check_untiered(&admin, &topics.untiered).await?;
@@ -143,7 +148,7 @@ async fn check_store(
 }
 
 /// Fails if the URL may be mistyped.
-async fn check_history(admin: &Admin<RealIo>) -> Result<(), Failure> {
+async fn check_history(admin: &Admin<RealIo>, own_store: bool) -> Result<(), Failure> {
     let report = check_store(admin, &[]).await.unwrap_or_else(|why| {
         tool::note(&format!("The take-over will wait for the store: {why}"));
         None
@@ -151,14 +156,14 @@ async fn check_history(admin: &Admin<RealIo>) -> Result<(), Failure> {
     match report.map(|it| it.history) {
         Some(check::History::Empty) => {
             let hint = "check ottla.remote.storage.url; if nothing was tiered, or the store is lost, pass --accept-loss";
-            return Err(Failure::new("the store has nothing of this cluster").hint(hint));
+            Err(Failure::new("the store has nothing of this cluster").hint(hint))
         }
-        Some(check::History::Own) => tool::note(
-            "No other copy of this cluster has claimed the store. If you expected one, check ottla.remote.storage.url.",
-        ),
-        _ => {}
+        Some(check::History::Own) if !own_store => {
+            let hint = "after a restore, set ottla.remote.storage.url to the original's and restart the brokers; if it is right, pass --own-store";
+            Err(Failure::new("no other copy of this cluster has claimed the store").hint(hint))
+        }
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 /// Fails if the original has tiered one of `topics` after the backup was made.
