@@ -8,7 +8,7 @@ use ottla_client::admin::{Admin, ConfigAlteration, ConfigResource, ResourceType}
 use ottla_cloud::CloudStore;
 use ottla_core::{
     limits::REMOTE_CHUNK_BYTES,
-    log::remote::{Manifest, RemoteSegment, check, claim::Owner, ledger, names},
+    log::remote::{Manifest, RemoteSegment, Stop, check, claim::Owner, ledger, names},
 };
 use ottla_io::{
     objects::{Location, ObjectStore},
@@ -98,9 +98,7 @@ pub(crate) fn run(args: TieredArgs) -> ExitCode {
                 };
                 let admin = cluster.session(&io).await?.admin()?;
                 let topics = describe_topics(&admin).await?;
-                if !accept_loss {
-                    check_history(&admin, own_store).await?;
-                }
+                check_history(&admin, terms, own_store).await?;
                 if !skip_untiered {
                     check_untiered(&admin, &topics.untiered).await?;
                 }
@@ -148,12 +146,16 @@ async fn check_store(
 }
 
 /// Fails if the URL may be mistyped.
-async fn check_history(admin: &Admin<RealIo>, own_store: bool) -> Result<(), Failure> {
+async fn check_history(admin: &Admin<RealIo>, terms: &str, own_store: bool) -> Result<(), Failure> {
     let report = check_store(admin, &[]).await.unwrap_or_else(|why| {
         tool::note(&format!("The take-over will wait for the store: {why}"));
         None
     });
     match report.map(|it| it.history) {
+        Some(check::History::Other) if terms != ledger::KEEP_STORE => {
+            Err(Failure::new(Stop::OtherStore.to_string()))
+        }
+        _ if terms == ledger::ACCEPT_LOSS => Ok(()),
         Some(check::History::Empty) => {
             let hint = "check ottla.remote.storage.url; if nothing was tiered, or the store is lost, pass --accept-loss";
             Err(Failure::new("the store has nothing of this cluster").hint(hint))

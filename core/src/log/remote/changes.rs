@@ -165,7 +165,9 @@ impl Ledger<'_> {
             Change::Claim(claim) => (
                 claim.version == self.claim().version + 1
                     && !(self.is_copied() && self.is_current(claim))
-                    && (claim.store == self.claim().store || !self.has_logs()),
+                    && (claim.store == self.claim().store
+                        || claim.generation > self.claim().generation
+                        || !self.has_logs()),
                 self.claim() == *claim,
             ),
             Change::Entry(key, claim, entry) => (

@@ -59,6 +59,8 @@ pub enum History {
     Empty,
     /// This cluster was the first to claim it, and no copy has done so since.
     Own,
+    /// This cluster has tiered to another store.
+    Other,
 }
 
 impl History {
@@ -67,6 +69,7 @@ impl History {
     pub fn of(ledger: Ledger<'_>, owner: Option<Owner>) -> Self {
         match claim::decide(ledger, owner, Intent::Read, 0) {
             _ if owner.is_none() && !ledger.has_logs() => Self::Empty,
+            _ if claim::is_other_store(ledger, owner) => Self::Other,
             Step::Done(Access::Owned(it)) if it.generation() == 0 && !it.is_provisional() => {
                 Self::Own
             }
@@ -92,6 +95,7 @@ impl Report {
             History::Plausible => "",
             History::Empty => "empty",
             History::Own => "own",
+            History::Other => "other",
         };
         [
             field(String::new()),
@@ -115,6 +119,7 @@ impl Report {
             history: match text_of(fields, HISTORY_TAG) {
                 Some("empty") => History::Empty,
                 Some("own") => History::Own,
+                Some("other") => History::Other,
                 _ => History::Plausible,
             },
         }

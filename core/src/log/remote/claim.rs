@@ -2,12 +2,14 @@
 //!
 //! The metadata and the store's `owner` object hold the same random token. The cluster replaces it
 //! regularly, and announces each new one in the metadata first. An older copy of either side then
-//! no longer matches the other.
+//! no longer matches the other. A store also has an id, and gets a new one where its history parts
+//! from that of another store.
 //!
 //! | claim | the store's owner | [`Step`] |
 //! | --- | --- | --- |
 //! | copied before it was held | none | `Refused`: the original is about to write there |
 //! | none, or nothing is tiered | none | `Unclaimed`; for a write, announce a token |
+//! | something is tiered | has another id | `Refused`, except in a take-over with `--keep-store` |
 //! | a take-over is requested | any | announce a token, in a new generation |
 //! | any | released by `ottla tiered copy` | the same |
 //! | in a copied cluster | any other | `Refused` |
@@ -270,12 +272,22 @@ impl Step {
     }
 }
 
+/// Whether the cluster has tiered to another store than that of `owner`. Leaders cannot compare the
+/// records that have left their disks, so this store's would replace them unnoticed.
+pub(super) fn is_other_store(ledger: Ledger<'_>, owner: Option<Owner>) -> bool {
+    let claim = ledger.claim();
+    // An announced id may not have reached the store yet.
+    let is_other = |it: Owner| it.store != claim.store && it.token != claim.previous;
+    ledger.has_logs() && owner.is_some_and(|it| it.token != DAMAGED && is_other(it))
+}
+
 /// Applies the module's table. `ledger` must be read after `owner`.
 #[must_use]
 pub fn decide(ledger: Ledger<'_>, owner: Option<Owner>, intent: Intent, random: u64) -> Step {
     let (mut claim, seen) = (ledger.claim(), owner.map_or(ABSENT, |it| it.token));
     let random = (random >> 1 | 1 << 61).cast_signed() | PROVEN;
     let is_related = owner.is_some_and(|it| it.store == claim.store);
+    let is_proven = !ledger.has_logs() || is_related && (seen == RELEASED || seen & PROVEN != 0);
     let is_announced = claim.phase == Phase::Announced && !ledger.is_copied();
     let is_requested = claim.phase == Phase::TakeOverRequested;
     if is_announced && seen == claim.previous {
@@ -284,12 +296,19 @@ pub fn decide(ledger: Ledger<'_>, owner: Option<Owner>, intent: Intent, random: 
     } else if is_announced && seen & !WRITER_BITS == claim.token {
         (claim.version, claim.phase, claim.token) = (claim.version + 1, Phase::Held, seen);
         return Step::Record(claim);
+    } else if is_other_store(ledger, owner) && !(is_requested && claim.terms == Terms::KeepStore) {
+        return Step::Done(Access::Refused(Stop::OtherStore));
     } else if is_requested || is_related && seen == RELEASED {
         claim.generation += 1;
         claim.terms = if is_requested {
             claim.terms
         } else {
             Terms::Plain
+        };
+        claim.store = match owner {
+            _ if seen == RELEASED || !is_proven && claim.terms == Terms::AcceptLoss => random,
+            Some(it) if seen != DAMAGED => it.store,
+            _ => claim.store,
         };
     } else if owner.is_none() && !ledger.has_logs() {
         if ledger.is_copied() && (claim.phase == Phase::Announced || claim.is_provisional()) {
@@ -312,7 +331,6 @@ pub fn decide(ledger: Ledger<'_>, owner: Option<Owner>, intent: Intent, random: 
     } else if intent != Intent::Renew {
         return Step::Done(Access::Owned(claim));
     }
-    let is_proven = !ledger.has_logs() || is_related && (seen == RELEASED || seen & PROVEN != 0);
     Step::Record(Claim {
         version: claim.version + 1,
         store: if claim.store == 0 {

@@ -4,6 +4,7 @@
 //! | --- | --- | --- |
 //! | the cluster does not own the store | stop | |
 //! | the manifest has a session that the ledger lacks, or a later leader epoch | stop | raise the leader epoch, and continue |
+//! | records that have left the disk were uploaded under another manifest | | stop, except with an option |
 //! | tiered storage was disabled since | give up all remote records | the same; those of another copy only with `--accept-loss` |
 //! | the manifest is missing or outdated | adopt the objects that it lacks | the same, and those beyond the ledger's end |
 //! | a store that had no owner has nothing of the partition | | stop, except with `--accept-loss` |
@@ -72,6 +73,8 @@ pub(super) struct Start {
     has_records: bool,
     /// Whether the entry describes this manifest. Release cb0bf6a7 recorded none.
     is_recorded: bool,
+    /// Whether the entry describes another manifest, with records that have left the disk.
+    is_replaced: bool,
     /// Neither the ledger nor the store knows a log that has already left the disk.
     is_unknown: bool,
     /// The stored manifest is missing or outdated, so it does not show where the remote log ends.
@@ -112,6 +115,7 @@ impl Start {
         let is_later = !is_recorded || manifest.sessions.1 > entry.sessions.1;
         let is_disabled = local.mode == RemoteMode::Deleting
             || entry.period != manifest.period && (is_foreign || !is_later);
+        let is_replaced = !is_recorded && entry.log_start < entry.end.min(log.log_start());
         if !is_recorded {
             entry = Entry {
                 version: entry.version,
@@ -145,6 +149,7 @@ impl Start {
             is_disabled,
             has_records,
             is_recorded,
+            is_replaced,
             is_unknown: is_absent && !is_recorded,
             is_incomplete: is_recorded && (is_absent || manifest.end() < entry.end && !is_later),
             own_start: match is_absent || manifest.log_start > stored_start {
@@ -190,6 +195,7 @@ impl Start {
             Access::Refused(stop) => Some(stop),
             _ if !self.is_take_over() => is_ahead.then_some(Stop::OtherCopy),
             _ if self.takes_over_on(Terms::AcceptLoss) => None,
+            _ if self.is_replaced && self.takes_over_on(Terms::Plain) => Some(Stop::OtherStore),
             _ => {
                 (self.is_foreign && self.is_disabled && self.has_records).then_some(Stop::Disabled)
             }
@@ -352,11 +358,19 @@ impl Start {
             .filter(|_| !self.takes_over_on(Terms::AcceptLoss))
     }
 
-    fn stop(mut self, stop: Stop, end: i64) -> Verdict {
-        let is_wrong_store = matches!(stop, Stop::WrongStore | Stop::OtherCluster);
+    fn stop(mut self, stop: Stop, shared_end: i64, log: &Log) -> Verdict {
+        let end = shared_end.min(log.log_start());
+        let is_wrong_store = matches!(
+            stop,
+            Stop::WrongStore | Stop::OtherCluster | Stop::OtherStore
+        );
         let last = self.tail.last_start().map_or(0, |it| it + 1);
-        let stored_end =
-            (!is_wrong_store && !self.is_incomplete).then(|| self.manifest.end().max(last));
+        let is_known = match is_wrong_store {
+            // A backup from before the first claim does not recognise its original's store.
+            true => !self.is_absent && !self.is_recorded && log.log_end() < self.manifest.end(),
+            false => !self.is_incomplete,
+        };
+        let stored_end = is_known.then(|| self.manifest.end().max(last));
         let mut segments = self.manifest.segments.iter().filter(|_| self.is_foreign);
         let foreign = segments.find(|it| it.id.session > self.entry.sessions.1);
         let end = foreign.map_or(end, |it| it.start.min(end));
@@ -379,7 +393,7 @@ impl Start {
         let shared_end = self.shared_end(log);
         let stop = self.refusal().or_else(|| self.missing(log.log_end()));
         if let Some(stop) = stop.or_else(|| self.unreadable()) {
-            return self.stop(stop, shared_end.min(log.log_start()));
+            return self.stop(stop, shared_end, log);
         }
         // Clients may have seen the other copy's epochs.
         let least_epoch = self
@@ -415,7 +429,7 @@ impl Start {
         } else if shared_end < manifest.end() {
             let epoch = manifest.epochs.epoch_for_offset(manifest.end() - 1);
             if !accepts_loss && (self.is_foreign || !local.consent.accepts_loss_of(epoch)) {
-                return self.stop(Stop::Diverged(shared_end), shared_end.min(log.log_start()));
+                return self.stop(Stop::Diverged(shared_end), shared_end, log);
             }
             marks::REMOTE_LOG_TRUNCATED.reach();
             tracing::warn!(

@@ -13,9 +13,9 @@ pub enum Stop {
     WrongStore,
     /// An unrelated cluster with the same id owns the store.
     #[error(
-        "the store belongs to another cluster with the same id: choose another prefix in \
-         ottla.remote.storage.url. If that cluster no longer exists, or is only a copy of this one, \
-         run `ottla tiered take-over` instead"
+        "the store belongs to another cluster with the same id. If this one was restored from \
+         it or replaces it, run `ottla tiered take-over`; otherwise choose another prefix in \
+         ottla.remote.storage.url"
     )]
     OtherCluster,
     /// The controllers run on copied files.
@@ -71,4 +71,11 @@ pub enum Stop {
          with --keep-store if the store's log is longer, and otherwise with --accept-loss"
     )]
     Unreadable(i64, i64),
+    /// The cluster's uploads are in one store, and this one has another history.
+    #[error(
+        "this cluster has uploaded to another store, and this one may have other records at those \
+         offsets: set ottla.remote.storage.url back. To give up the cluster's records for this \
+         store's, run `ottla tiered take-over --keep-store`"
+    )]
+    OtherStore,
 }

@@ -205,7 +205,7 @@ impl<I: Io> LedgerClient<I> {
                 _ if obstacle.is_some() => {}
                 Step::Done(
                     access @ Access::Refused(
-                        Stop::OtherCopy | Stop::OtherCluster | Stop::WrongStore,
+                        Stop::OtherCopy | Stop::OtherCluster | Stop::OtherStore | Stop::WrongStore,
                     ),
                 ) if last != Some(access) => {
                     last = Some(access);

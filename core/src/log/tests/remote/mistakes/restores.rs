@@ -117,6 +117,8 @@ fn take_over_of_a_mistyped_store_replaces_no_record() {
         append(&mut own, 1, 7);
         offload(&mut restored, &mut own, &mut wrong);
         own.log.advance_log_start(7, 7, &mut Vec::new()).unwrap();
+        assert_is_rejected(&restored, &own, &bucket);
+        bucket.owner = None;
         restored.take_over(Terms::Plain);
         let action = restored.lead(&own, &mut bucket, 0);
         assert!(
@@ -124,6 +126,76 @@ fn take_over_of_a_mistyped_store_replaces_no_record() {
             "{action:?}"
         );
     }
+}
+
+/// Without `--keep-store`, a take-over serves nothing of `bucket` and leaves its owner.
+fn assert_is_rejected(cluster: &Cluster, own: &Fixture, bucket: &Bucket) {
+    for terms in [Terms::Plain, Terms::AcceptLoss] {
+        let (mut cluster, mut after) = (cluster.clone(), bucket.clone());
+        cluster.take_over(terms);
+        assert_eq!(
+            cluster.lead(own, &mut after, 0),
+            Action::Stop(Stop::OtherStore, None)
+        );
+        assert_eq!(after.owner, bucket.owner);
+    }
+}
+
+#[test]
+fn backup_that_has_claimed_a_mistyped_store_leaves_it_only_with_consent() {
+    let mut bucket = Bucket::default();
+    Cluster::new(1).lead(&log_of(20), &mut bucket, 0);
+    let end = bucket.store.manifest().end();
+    for count in [9, end, 30] {
+        let (mut restored, mut own, mut wrong) =
+            (Cluster::new(2), log_of(count as usize), Bucket::default());
+        offload(&mut restored, &mut own, &mut wrong);
+        assert_is_rejected(&restored, &own, &bucket);
+
+        let (mut plain, mut ownerless) = (restored.clone(), bucket.clone());
+        ownerless.owner = None;
+        plain.take_over(Terms::Plain);
+        assert_eq!(
+            plain.lead(&own, &mut ownerless, 0),
+            Action::Stop(Stop::OtherStore, None)
+        );
+
+        restored.take_over(Terms::KeepStore);
+        let expected = if count < end {
+            Action::Advance(count, end)
+        } else {
+            Action::Wait
+        };
+        assert_eq!(restored.lead(&own, &mut bucket.clone(), 0), expected);
+        assert_is_rejected(&restored, &own, &wrong);
+    }
+}
+
+#[test]
+fn clones_and_their_original_reject_each_others_stores() {
+    let (mut original, mut bucket, mut own) = (Cluster::new(1), Bucket::default(), log_of(20));
+    offload(&mut original, &mut own, &mut bucket);
+    let mut all = [1, 2, 3].map(|_| (original.clone(), bucket.clone()));
+    for (seed, (clone, copy)) in (2..).zip(&mut all[1..]) {
+        (clone.random, copy.owner) = (SplitMix(seed), copy.owner.map(Owner::released));
+        clone.submit(Change::Disk(1, Uuid::ZERO, 2));
+        assert_eq!(clone.lead(&own, copy, 0), Action::Wait);
+    }
+    for (cluster, store) in [(0, 1), (1, 0), (1, 2)] {
+        assert_is_rejected(&all[cluster].0, &own, &all[store].1);
+    }
+}
+
+#[test]
+fn backup_from_before_the_first_claim_learns_that_the_store_has_later_records() {
+    let mut bucket = Bucket::default();
+    Cluster::new(1).lead(&log_of(20), &mut bucket, 0);
+    let end = bucket.store.manifest().end();
+    assert_eq!(
+        Cluster::new(2).stored_end(&log_of(7), &mut bucket),
+        Some(end)
+    );
+    assert_eq!(Cluster::new(2).stored_end(&log_of(30), &mut bucket), None);
 }
 
 #[test]
