@@ -56,6 +56,13 @@ impl Entry {
             && (other.id == Some(stored) || is_only_entry)
     }
 
+    /// Whether a directory that has moved here may lack records of its former journal. The broker's
+    /// own moves are checkpointed in their target first.
+    #[must_use]
+    pub fn needs_former_journal(self, is_former_guarded: bool) -> bool {
+        self.end.is_none() && is_former_guarded
+    }
+
     /// Whether records may be lost if the replica has no directory, or one that `is_deleted`.
     #[must_use]
     pub fn is_missed(self, is_deleted: bool) -> bool {
@@ -274,6 +281,19 @@ mod tests {
             assert!(entry.accepts(found.stored, false) && !found.keeps_journal(true));
             assert_eq!(found.mismatch(id(2)).is_none(), has_ids || end == 0);
         }
+    }
+
+    #[test]
+    fn only_a_move_by_the_operator_after_a_crash_needs_the_former_journal() {
+        let entry = |end| Entry {
+            has_ids: true,
+            id: None,
+            end,
+            was_clean: false,
+        };
+        assert!(entry(None).needs_former_journal(true));
+        assert!(!entry(None).needs_former_journal(false));
+        assert!(!entry(Some(0)).needs_former_journal(true));
     }
 
     #[test]

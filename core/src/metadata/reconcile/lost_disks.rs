@@ -43,11 +43,19 @@ impl Reconciler<'_> {
         lost
     }
 
-    /// The registered directories that `directories` lacks. A standalone node registers them again
-    /// while it has [`Reconciler::replicas_on_lost_disks`].
+    /// The directories that a standalone node registers. Lost ones stay as evidence while it has
+    /// `lost` replicas.
     #[doc(hidden)]
     #[must_use]
-    pub fn lost_disks(&self, directories: &[Uuid]) -> Vec<Uuid> {
+    pub fn directories_to_register(&self, present: &[Uuid], lost: &[TopicPartition]) -> Vec<Uuid> {
+        match lost {
+            [] => present.to_vec(),
+            _ => [present, &self.lost_disks(present)].concat(),
+        }
+    }
+
+    /// The registered directories that `directories` lacks.
+    fn lost_disks(&self, directories: &[Uuid]) -> Vec<Uuid> {
         let registered = self
             .image
             .broker(self.node_id)

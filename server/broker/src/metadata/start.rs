@@ -380,10 +380,8 @@ async fn register<I: Io>(
     }
     let mut registration = Box::new(driver.metadata.status.registration.clone());
     let reconciler = driver.publisher.reconciler(driver.controller.image());
-    if driver.publisher.storage.check_lost_disks(&reconciler) {
-        let lost = reconciler.lost_disks(&registration.log_dirs);
-        registration.log_dirs.extend(lost);
-    }
+    let lost = driver.publisher.storage.check_lost_disks(&reconciler);
+    registration.log_dirs = reconciler.directories_to_register(&registration.log_dirs, &lost);
     driver.call(Request::RegisterBroker(registration)).await??;
     let broker_id = settings.node_id;
     driver.call(Request::UnfenceBroker { broker_id }).await??;

@@ -305,8 +305,8 @@ impl<I: Io> Storage<I> {
             .unwrap_or_default()
     }
 
-    /// Marks the [`Reconciler::replicas_on_lost_disks`] as missing. Returns whether there are any.
-    pub(crate) fn check_lost_disks(&self, reconciler: &Reconciler<'_>) -> bool {
+    /// Marks the [`Reconciler::replicas_on_lost_disks`] as missing, and returns them.
+    pub(crate) fn check_lost_disks(&self, reconciler: &Reconciler<'_>) -> Vec<TopicPartition> {
         let directories = Vec::from_iter(self.shared.directories.iter().map(|it| it.id));
         let lost = reconciler.replicas_on_lost_disks(&directories, &|it| self.get(it).is_some());
         for name in &lost {
@@ -318,7 +318,7 @@ impl<I: Io> Storage<I> {
                 self.shared.mark_missing(name.clone(), None);
             }
         }
-        !lost.is_empty()
+        lost
     }
 
     /// The replicas whose directory is missing.

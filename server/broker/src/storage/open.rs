@@ -486,8 +486,9 @@ async fn former_listing<'a, I: Io>(
     let former = listings
         .iter()
         .find(|it| here.entry.was_moved_from(it.entry, id));
-    // The broker's own moves are checkpointed in their target first.
-    if let Some(former) = former.filter(|it| here.entry.end.is_none() && it.journal.is_guarded()) {
+    if let Some(former) =
+        former.filter(|it| here.entry.needs_former_journal(it.journal.is_guarded()))
+    {
         Box::pin(recovery::retry(&location.io, || {
             location.check_former_journal(&former.journal)
         }))

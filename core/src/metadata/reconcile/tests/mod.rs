@@ -186,6 +186,13 @@ fn only_replica_on_a_lost_disk_stays_offline_unless_the_topic_accepts_losses() {
     assert!(lost(&image, true, OLD, false).is_empty());
     assert_eq!(lost(&image, true, NEW, false), [0, 1, 2, 3]);
     assert!(lost(&image, false, NEW, false).is_empty());
+    let standalone = Reconciler::new(&image, NODE, true, &NO_FILE);
+    let names = standalone.replicas_on_lost_disks(&[NEW], &|_| false);
+    assert_eq!(
+        standalone.directories_to_register(&[NEW], &names),
+        [NEW, OLD]
+    );
+    assert_eq!(standalone.directories_to_register(&[NEW], &[]), [NEW]);
     replay(&mut image, &[lose(0, 1), lose(3, 2)]);
     assert_eq!(lost(&image, false, OLD, false), [0]);
     assert!(lost(&image, false, OLD, true).is_empty());
