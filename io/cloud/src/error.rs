@@ -84,6 +84,10 @@ pub fn reason(error: &Error) -> String {
         cause = source;
     }
     let text = cause.to_string();
+    if text.ends_with("message of type InvalidContentType") {
+        return "the endpoint does not use TLS: check the scheme and the port of its URL"
+            .to_owned();
+    }
     let line = parse_error_body(&text).unwrap_or_else(|| {
         let text = text.strip_prefix(STATUS).unwrap_or(&text);
         text.trim_end_matches([':', ' ']).replace(['\n', '\r'], " ")
@@ -141,6 +145,13 @@ mod tests {
             source: message.into(),
         };
         assert!(reason(&error).contains("set AWS_ACCESS_KEY_ID"));
+    }
+
+    #[test]
+    fn plaintext_response_to_a_handshake_is_explained() {
+        let source = "received corrupt message of type InvalidContentType".into();
+        let store = "S3";
+        assert!(reason(&Error::Generic { store, source }).contains("does not use TLS"));
     }
 
     #[test]

@@ -94,6 +94,7 @@ async fn serve(
         false => DirectIo::Never,
     });
     if let Some(tiered) = &mut settings.tiered {
+        info!(store = ?tiered.location, "tiered storage is enabled");
         match ottla_tools::tiered::open_store(&io, &tiered.location) {
             Ok(store) => tiered.store = Some(store),
             Err(error) => return fail(&format!("ottla.remote.storage.url: {error}")),

@@ -258,7 +258,7 @@ async fn losses(
             ),
             (
                 LossAlert::AwaitsController,
-                "uploads nothing until the controller records it, and its log says why",
+                "uploads nothing until the store and the controller accept it, and its log says why",
             ),
         ] {
             let names = alerts.iter().filter(|(_, it)| **it == alert);

@@ -37,7 +37,7 @@ pub enum OpenError {
     #[error(
         "{path} has no meta.properties, although {}",
         match path == other {
-            true => "it has been in use: put the file back, or run `ottla storage format`".to_owned(),
+            true => "it has been in use: put the file back, or run `ottla storage format` with the same cluster id as before".to_owned(),
             false => format!("{} has been in use: is its disk mounted? (a new directory must be formatted first)", other.display()),
         }
     )]

@@ -194,6 +194,9 @@ impl<I: Io> PartitionHandle<I> {
     /// Searches one segment for the offset and timestamp of the matching record.
     async fn search(&self, plan: TimePlan) -> Result<Option<(i64, i64)>, ReadError> {
         let found = self.search_file(plan).await;
+        if let Err(error @ ReadError::Damaged(_)) = &found {
+            tracing::warn!(partition = %self.name(), %error, "cannot read records for a lookup by time");
+        }
         found.map_err(|error| self.map_missing_file(error, plan.segment, plan.segment))
     }
 
