@@ -466,6 +466,13 @@ impl Server {
         self.with(|state| state.running.as_ref().is_some_and(has_offline))
     }
 
+    /// Whether the server is running, and has yet to reopen its metadata log after an error.
+    pub(crate) fn has_offline_metadata_log(&self) -> bool {
+        let is_offline =
+            |running: &RunningBroker<SimIo>| !running.broker().metadata.raft.log().is_online();
+        self.with(|state| state.running.as_ref().is_some_and(is_offline))
+    }
+
     /// The offset of the last applied metadata record, or `None` if the server is not running.
     #[must_use]
     pub fn applied_offset(&self) -> Option<i64> {

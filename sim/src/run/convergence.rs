@@ -1,8 +1,8 @@
 //! Checks that a cluster converges after the faults end.
 //!
-//! Every partition must have a leader and a full ISR. After the admin clients stop, all
-//! reassignments must complete. If leader balancing is enabled, each partition must be led by its
-//! preferred replica.
+//! Every partition must have a leader and a full ISR, and every metadata log must be open. After
+//! the admin clients stop, all reassignments must complete. If leader balancing is enabled, each
+//! partition must be led by its preferred replica.
 
 use std::{cell::RefCell, collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
@@ -60,6 +60,23 @@ impl Harness {
                 "{CONVERGENCE_TIMEOUT:?} after the faults ended, a replica is not in sync: {pending}"
             ));
         }
+    }
+
+    /// Waits until every node has reopened its metadata log, which no ISR shows. Reports a
+    /// violation on timeout.
+    pub(super) async fn wait_for_metadata_logs(&self) {
+        let offline = || {
+            let server = self
+                .servers()
+                .iter()
+                .find(|it| it.has_offline_metadata_log())?;
+            let name = server.node().name();
+            Some((
+                "stuck_operation",
+                format!("the metadata log of {name} is offline"),
+            ))
+        };
+        self.expect_within(CONVERGENCE_TIMEOUT, offline).await;
     }
 
     /// Waits until reassignments and leader balancing are complete. Reports a violation on timeout.
