@@ -25,6 +25,10 @@ impl Replica {
                 (PARTITION_REOPEN_DELAY_MIN..=PARTITION_REOPEN_DELAY_MAX).contains(&reopen.backoff),
                 "the back-off is out of bounds in {state:?}"
             );
+            assert!(
+                reopen.retry_at.is_none() || reopen.has_failed,
+                "the replica backs off without reporting a fault: {state:?}"
+            );
         }
         assert!(
             !self.is_fenced || matches!(self.role, Some(Role::Leader { .. })),

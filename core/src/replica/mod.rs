@@ -43,8 +43,7 @@ use crate::{
 /// | Open | `Resign` | Open; a leader with followers is fenced |
 /// | Open | `PauseRequested`, for the current reopen count | Open; no effect starts until `PauseCompleted` |
 /// | Reopening | `Opened` | Open, with the last configuration and role |
-/// | Reopening | `CheckpointFailed` | Reopening, after a back-off |
-/// | Reopening | `OpenFailed` | Reopening, after a back-off; the replica is [`Fault::Offline`] |
+/// | Reopening | `CheckpointFailed`, `OpenFailed` | Reopening, after a back-off; the replica is [`Fault::Offline`] |
 /// | Reopening | `OpenFailed` in a sync | the same, and unsynced records are truncated too |
 /// | Reopening, never opened | `OpenFailed` on corruption | Failed, until the process restarts |
 /// | any | `Lead` in a fenced epoch | the same, without a leader; the replica is [`Fault::Fenced`] |
@@ -108,7 +107,7 @@ enum State {
 struct Reopen {
     /// The truncation point. `None` keeps the whole log, which this process has never opened.
     cut_to: Option<i64>,
-    /// An attempt to open the log has failed.
+    /// An attempt to lower the checkpoint or to open the log has failed.
     has_failed: bool,
     backoff: Duration,
     /// The end of the running back-off.
@@ -209,11 +208,7 @@ impl Replica {
             Input::RecoveryPointCheckpointed(offset) => self.checkpointed_recovery_point = offset,
             Input::LogStartCheckpointed(offset) => self.checkpointed_log_start = offset,
             Input::FirstDirtyCheckpointed(offset) => self.checkpointed_first_dirty = offset,
-            Input::CheckpointFailed => {
-                if let State::Reopening(reopen) = &mut self.state {
-                    reopen.start_backoff(now.monotonic);
-                }
-            }
+            Input::CheckpointFailed => self.on_open_failed(now.monotonic, OpenFailure::Io, out),
             Input::Opened(partition) => self.on_opened(now, *partition, out),
             Input::OpenFailed(failure) => self.on_open_failed(now.monotonic, failure, out),
             Input::BackOffEnded => {

@@ -131,11 +131,14 @@ fn follower_drains_and_lowers_the_checkpoint_before_it_truncates() {
     world.apply(Event::Diverge(2));
     assert_eq!(world.replica.next_action(false), Action::Drain);
     world.apply(Event::Drive(Disk::Full));
-    assert_eq!((world.action(), world.fault()), (Action::BackOff, None));
+    assert_eq!(
+        (world.action(), world.fault()),
+        (Action::BackOff, Some(Fault::Offline))
+    );
     world.step(Input::BackOffEnded);
     assert_eq!(world.action(), Action::LowerCheckpoint);
     world.run_until_idle();
-    assert_eq!(world.file.len(), 1);
+    assert_eq!((world.file.len(), world.fault()), (1, None));
 }
 
 #[test]
