@@ -91,6 +91,8 @@ impl Signals {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+
     use futures_util::poll;
     use rustix::process::{Signal, getpid, kill_process};
     use tokio::sync::Mutex;
@@ -112,22 +114,24 @@ mod tests {
     #[tokio::test]
     async fn second_signal_forces_an_exit_only_after_the_duplicate_window() {
         let _serial = SERIAL.lock().await;
-        let (sender, requested) = watch::channel(false);
-        let mut seen = Signals::new().unwrap();
-        let long_window = Signals::new()
-            .unwrap()
-            .wait_for_forced_exit(&sender, Duration::MAX);
-        let no_window = Signals::new()
-            .unwrap()
-            .wait_for_forced_exit(&sender, Duration::ZERO);
-        tokio::pin!(long_window, no_window);
-        for signal in [Signal::TERM, Signal::INT] {
-            assert!(poll!(&mut long_window).is_pending() && poll!(&mut no_window).is_pending());
-            kill_process(getpid(), signal).unwrap();
-            seen.next().await;
+        let [mut long, mut short] = [(); 2].map(|()| watch::channel(false));
+        let listen = |sender, window| Signals::new().unwrap().wait_for_forced_exit(sender, window);
+        let mut long_window = pin!(listen(&long.0, Duration::MAX));
+        let mut no_window = pin!(listen(&short.0, Duration::ZERO));
+        kill_process(getpid(), Signal::TERM).unwrap();
+        // Another test's runtime may deliver the signal, to one listener after the other.
+        for (exit, requested) in [
+            (&mut long_window, &mut long.1),
+            (&mut no_window, &mut short.1),
+        ] {
+            tokio::select! {
+                biased;
+                _ = exit => panic!("the first signal has forced an exit"),
+                first = requested.wait_for(|it| *it) => assert!(first.is_ok()),
+            }
         }
-        assert!(*requested.borrow());
-        assert!(poll!(&mut long_window).is_pending());
+        kill_process(getpid(), Signal::INT).unwrap();
         assert_eq!(no_window.await, SignalKind::interrupt());
+        assert!(poll!(long_window).is_pending());
     }
 }
