@@ -167,6 +167,7 @@ impl Ledger<'_> {
                     && !(self.is_copied() && self.is_current(claim))
                     && (claim.store == self.claim().store
                         || claim.generation > self.claim().generation
+                        || claim.previous == self.claim().token && !self.is_copied()
                         || !self.has_logs()),
                 self.claim() == *claim,
             ),
@@ -291,7 +292,7 @@ impl Ledger<'_> {
     pub(crate) fn request_take_over(self, terms: Terms) -> MetadataRecord {
         let mut claim = self.claim();
         claim.version += 1;
-        (claim.phase, claim.terms) = (Phase::TakeOverRequested, terms);
+        (claim.phase, claim.terms) = (Phase::TakeOverRequested, terms.after(claim.terms));
         set(CLAIM, Some(&claim.numbers()))
     }
 

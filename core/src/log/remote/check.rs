@@ -67,7 +67,7 @@ impl History {
     /// `Empty` holds only if a listing confirms it, because release cb0bf6a7 wrote no owner.
     #[must_use]
     pub fn of(ledger: Ledger<'_>, owner: Option<Owner>) -> Self {
-        match claim::decide(ledger, owner, Intent::Read, 0) {
+        match claim::decide(ledger, "", owner, Intent::Read, 0) {
             _ if owner.is_none() && !ledger.has_logs() => Self::Empty,
             _ if claim::is_other_store(ledger, owner) => Self::Other,
             Step::Done(Access::Owned(it)) if it.generation() == 0 && !it.is_provisional() => {

@@ -2,8 +2,8 @@
 //!
 //! The metadata and the store's `owner` object hold the same random token. The cluster replaces it
 //! regularly, and announces each new one in the metadata first. An older copy of either side then
-//! no longer matches the other. A store also has an id, and gets a new one where its history parts
-//! from that of another store.
+//! no longer matches the other. A store also has an id, and gets a new one where its history may
+//! part from that of another store: at the first token after it was copied to another URL.
 //!
 //! | claim | the store's owner | [`Step`] |
 //! | --- | --- | --- |
@@ -39,6 +39,10 @@ const WRITER_BITS: i64 = (1 << 24) - 1;
 /// A token lacks this bit if the store was taken over without proof that the cluster's logs are
 /// there. Later tokens of that store keep the mark.
 const PROVEN: i64 = 1 << 62;
+
+/// A token has a hash of its store's URL in these bits, unless it has the bit `UNLOCATED`.
+const LOCATION_BITS: i64 = 0xffff << 45;
+const UNLOCATED: i64 = 1 << 61;
 
 /// The contents of the `owner` object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,6 +103,26 @@ pub(crate) enum Terms {
     /// Nothing. It runs on copied files, and release cb0bf6a7 recorded no owner in the store, or
     /// the files had the request for a take-over.
     Provisional,
+    /// Like `AcceptLoss`, in the store to which the previous take-over has changed by `KeepStore`.
+    AcceptLossInKeptStore,
+}
+
+impl Terms {
+    /// These terms, for the take-over that follows one on `earlier` terms.
+    pub(super) fn after(self, earlier: Self) -> Self {
+        match self {
+            Self::AcceptLoss if earlier.accepts_other_store() => Self::AcceptLossInKeptStore,
+            _ => self,
+        }
+    }
+
+    pub(super) fn accepts_loss(self) -> bool {
+        matches!(self, Self::AcceptLoss | Self::AcceptLossInKeptStore)
+    }
+
+    pub(super) fn accepts_other_store(self) -> bool {
+        matches!(self, Self::KeepStore | Self::AcceptLossInKeptStore)
+    }
 }
 
 /// The cluster's record of its store.
@@ -175,6 +199,7 @@ impl Claim {
             Terms::AcceptLoss,
             Terms::KeepStore,
             Terms::Provisional,
+            Terms::AcceptLossInKeptStore,
         ];
         let phases = [Phase::Held, Phase::Announced, Phase::TakeOverRequested];
         Some(Self {
@@ -277,13 +302,32 @@ impl Step {
 pub(super) fn is_other_store(ledger: Ledger<'_>, owner: Option<Owner>) -> bool {
     let claim = ledger.claim();
     // An announced id may not have reached the store yet.
-    let is_other = |it: Owner| it.store != claim.store && it.token != claim.previous;
+    let is_pending = |it: Owner| it.token == claim.previous && claim.token & WRITER_BITS == 0;
+    let is_other = |it: Owner| it.store != claim.store && !is_pending(it);
     ledger.has_logs() && owner.is_some_and(|it| it.token != DAMAGED && is_other(it))
 }
 
-/// Applies the module's table. `ledger` must be read after `owner`.
+/// The `LOCATION_BITS` of the tokens at `url`.
+fn location(url: &str) -> i64 {
+    let hash = crc32fast::hash(url.trim_end_matches('/').as_bytes());
+    i64::from(hash) << LOCATION_BITS.trailing_zeros() & LOCATION_BITS
+}
+
+/// Whether a store with this token was copied to `url`.
+fn is_copied_store(token: i64, url: &str) -> bool {
+    token == RELEASED
+        || token > 0 && token & UNLOCATED == 0 && token & LOCATION_BITS != location(url)
+}
+
+/// Applies the module's table to the store at `url`. `ledger` must be read after `owner`.
 #[must_use]
-pub fn decide(ledger: Ledger<'_>, owner: Option<Owner>, intent: Intent, random: u64) -> Step {
+pub fn decide(
+    ledger: Ledger<'_>,
+    url: &str,
+    owner: Option<Owner>,
+    intent: Intent,
+    random: u64,
+) -> Step {
     let (mut claim, seen) = (ledger.claim(), owner.map_or(ABSENT, |it| it.token));
     let random = (random >> 1 | 1 << 61).cast_signed() | PROVEN;
     let is_related = owner.is_some_and(|it| it.store == claim.store);
@@ -300,13 +344,13 @@ pub fn decide(ledger: Ledger<'_>, owner: Option<Owner>, intent: Intent, random: 
         return Step::Done(Access::Refused(Stop::OtherStore));
     } else if is_requested || is_related && seen == RELEASED {
         claim.generation += 1;
-        claim.terms = if is_requested {
-            claim.terms
-        } else {
-            Terms::Plain
+        claim.terms = match claim.terms {
+            _ if !is_requested => Terms::Plain,
+            Terms::AcceptLossInKeptStore if !is_related => Terms::AcceptLoss,
+            terms => terms,
         };
         claim.store = match owner {
-            _ if seen == RELEASED || !is_proven && claim.terms == Terms::AcceptLoss => random,
+            _ if !is_proven && claim.terms.accepts_loss() => random,
             Some(it) if seen != DAMAGED => it.store,
             _ => claim.store,
         };
@@ -331,16 +375,14 @@ pub fn decide(ledger: Ledger<'_>, owner: Option<Owner>, intent: Intent, random: 
     } else if intent != Intent::Renew {
         return Step::Done(Access::Owned(claim));
     }
+    let needs_id = claim.store == 0 || is_copied_store(seen, url);
+    let token = random & !(WRITER_BITS | LOCATION_BITS | UNLOCATED | PROVEN) | location(url);
     Step::Record(Claim {
         version: claim.version + 1,
-        store: if claim.store == 0 {
-            random
-        } else {
-            claim.store
-        },
+        store: if needs_id { random } else { claim.store },
         phase: Phase::Announced,
         previous: seen,
-        token: random & !WRITER_BITS & !PROVEN | if is_proven { PROVEN } else { 0 },
+        token: token | if is_proven { PROVEN } else { 0 },
         ..claim
     })
 }

@@ -4,7 +4,7 @@
 //! | --- | --- | --- |
 //! | the cluster does not own the store | stop | |
 //! | the manifest has a session that the ledger lacks, or a later leader epoch | stop | raise the leader epoch, and continue |
-//! | records that have left the disk were uploaded under another manifest | | stop, except with an option |
+//! | records that have left the disk were uploaded under another manifest | | stop, except with or after `--keep-store` |
 //! | tiered storage was disabled since | give up all remote records | the same; those of another copy only with `--accept-loss` |
 //! | the manifest is missing or outdated | adopt the objects that it lacks | the same, and those beyond the ledger's end |
 //! | a store that had no owner has nothing of the partition | | stop, except with `--accept-loss` |
@@ -185,8 +185,8 @@ impl Start {
         matches!(self.access, Access::Owned(claim) if claim.generation > self.entry.generation)
     }
 
-    fn takes_over_on(&self, terms: Terms) -> bool {
-        self.is_take_over() && self.access.claim().is_some_and(|it| it.terms == terms)
+    fn takes_over_on(&self, terms: impl Fn(Terms) -> bool) -> bool {
+        self.is_take_over() && self.access.claim().is_some_and(|it| terms(it.terms))
     }
 
     fn refusal(&self) -> Option<Stop> {
@@ -194,8 +194,10 @@ impl Start {
         match self.access {
             Access::Refused(stop) => Some(stop),
             _ if !self.is_take_over() => is_ahead.then_some(Stop::OtherCopy),
-            _ if self.takes_over_on(Terms::AcceptLoss) => None,
-            _ if self.is_replaced && self.takes_over_on(Terms::Plain) => Some(Stop::OtherStore),
+            _ if self.is_replaced && !self.takes_over_on(Terms::accepts_other_store) => {
+                Some(Stop::OtherStore)
+            }
+            _ if self.takes_over_on(Terms::accepts_loss) => None,
             _ => {
                 (self.is_foreign && self.is_disabled && self.has_records).then_some(Stop::Disabled)
             }
@@ -292,7 +294,9 @@ impl Start {
     /// The next records to compare, once all objects are adopted.
     pub(super) fn next_overlap(&mut self, compared: &Compared, log: &Log) -> Option<Overlap> {
         let is_needed = match self.is_recorded {
-            true => self.takes_over_on(Terms::Plain) && log.log_end() < self.manifest.end(),
+            true => {
+                self.takes_over_on(|it| it == Terms::Plain) && log.log_end() < self.manifest.end()
+            }
             false => self.is_take_over(),
         };
         match is_needed.then(|| compared.shared(&self.manifest, log))? {
@@ -305,7 +309,7 @@ impl Start {
     /// The leader may have the only intact copy of these records.
     fn unreadable(&self) -> Option<Stop> {
         let offsets = self.shared.as_ref()?.unreadable.as_ref()?;
-        self.takes_over_on(Terms::Plain)
+        self.takes_over_on(|it| it == Terms::Plain)
             .then_some(Stop::Unreadable(offsets.start, offsets.end))
     }
 
@@ -355,7 +359,7 @@ impl Start {
             gap.or_else(|| Some(stored_end..self.tail.first_from(log_end.max(stored_end + 1))?));
         let stop = gap.map(|it| Stop::Missing(it.start, it.end));
         stop.or(self.is_empty_store().then_some(Stop::EmptyStore))
-            .filter(|_| !self.takes_over_on(Terms::AcceptLoss))
+            .filter(|_| !self.takes_over_on(Terms::accepts_loss))
     }
 
     fn stop(mut self, stop: Stop, shared_end: i64, log: &Log) -> Verdict {
@@ -403,7 +407,7 @@ impl Start {
         if is_take_over && self.leader_epoch < least_epoch {
             return Verdict::RaiseEpoch(self.manifest.leader_epoch.saturating_add(1));
         }
-        let accepts_loss = self.takes_over_on(Terms::AcceptLoss);
+        let accepts_loss = self.takes_over_on(Terms::accepts_loss);
         // A leader that skips ahead loses its leadership, so its successors must do the same.
         let is_skipped = self
             .manifest

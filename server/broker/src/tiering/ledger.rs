@@ -192,6 +192,7 @@ impl<I: Io> LedgerClient<I> {
             let owner = bytes.as_deref().map(Owner::decode);
             let step = claim::decide(
                 Ledger::of(&cache.image()),
+                &self.remote.url,
                 owner,
                 intent,
                 self.io.random_u64(),

@@ -23,6 +23,7 @@ use crate::{
     random::SplitMix,
 };
 
+const URL: &str = "s3://bucket";
 const KEY: PartitionKey = (Uuid::from_parts(1, 1), 0);
 
 #[derive(Clone, Default)]
@@ -34,6 +35,7 @@ struct Bucket {
 #[derive(Clone)]
 struct Cluster {
     image: MetadataImage,
+    url: &'static str,
     random: SplitMix,
     epoch: i32,
     period: Option<i64>,
@@ -44,6 +46,7 @@ impl Cluster {
     fn new(seed: u64) -> Self {
         let mut this = Self {
             image: image_with_tiered_topic(&[]),
+            url: URL,
             random: SplitMix(seed),
             epoch: 0,
             period: None,
@@ -75,6 +78,7 @@ impl Cluster {
     fn claim_step(&mut self, owner: &mut Option<Owner>, intent: Intent) -> Option<Access> {
         match claim::decide(
             Ledger::of(&self.image),
+            self.url,
             *owner,
             intent,
             self.random.next_u64(),
@@ -239,7 +243,7 @@ proptest! {
                 _ => drop(clusters[cluster].claim_step(&mut owners[store], Intent::Write)),
             }
             let owns = |it: &Cluster, owner| {
-                let step = claim::decide(Ledger::of(&it.image), owner, Intent::Read, 0);
+                let step = claim::decide(Ledger::of(&it.image), URL, owner, Intent::Read, 0);
                 matches!(step, Step::Done(Access::Owned(_)))
             };
             prop_assert!(clusters.iter().filter(|it| owns(it, owners[store])).count() <= 1);
@@ -266,7 +270,7 @@ proptest! {
                     may_own = true;
                 }
                 1 => {
-                    let early = claim::decide(Ledger::of(&cluster.image), owner, Intent::Renew, 7);
+                    let early = claim::decide(Ledger::of(&cluster.image), URL, owner, Intent::Renew, 7);
                     cluster.submit(Change::Disk(1, Uuid::ZERO, identity));
                     if let Step::Record(claim) = early {
                         prop_assert!(!cluster.submit(Change::Claim(claim)));
@@ -451,7 +455,7 @@ fn copy_is_marked_before_a_registration_and_before_a_request_for_a_take_over() {
 fn token_is_written_only_from_reported_files_and_recorded_only_for_an_unchanged_claim() {
     let (mut cluster, mut owner) = (Cluster::new(1), None);
     let held = cluster.access(&mut owner).claim().unwrap();
-    let announce = claim::decide(Ledger::of(&cluster.image), owner, Intent::Renew, 7);
+    let announce = claim::decide(Ledger::of(&cluster.image), URL, owner, Intent::Renew, 7);
     assert_eq!(
         announce.obstacle(Ledger::of(&cluster.image), held, None),
         None
@@ -462,7 +466,7 @@ fn token_is_written_only_from_reported_files_and_recorded_only_for_an_unchanged_
         announce.obstacle(ledger, held, None),
         Some(Obstacle::ClaimChanged)
     );
-    let write = claim::decide(ledger, owner, Intent::Read, 7);
+    let write = claim::decide(ledger, URL, owner, Intent::Read, 7);
     let [original, copy] = [1, 2].map(|it| Change::Disk(1, Uuid::ZERO, it));
     assert_eq!(write.obstacle(ledger, held, Some(&original)), None);
     assert_eq!(
@@ -654,7 +658,8 @@ fn copy_of_a_cluster_without_a_ledger_uploads_but_deletes_nothing_before_a_take_
     );
     let idle = manager.next_action(Now::default(), &cluster.local_log(&fixture));
     assert!(matches!(idle, Action::Stop(Stop::CopiedCluster, Some(_))));
-    let Step::Record(first) = claim::decide(Ledger::of(&cluster.image), None, Intent::Write, 7)
+    let Step::Record(first) =
+        claim::decide(Ledger::of(&cluster.image), URL, None, Intent::Write, 7)
     else {
         panic!("an ownerless store is claimed");
     };

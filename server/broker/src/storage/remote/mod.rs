@@ -73,6 +73,8 @@ impl TieredSettings {
 pub(crate) struct Remote<I: Io> {
     io: I,
     pub(crate) store: Store<I>,
+    /// The store's URL, or the path of its folder.
+    pub(crate) url: String,
     chunk_bytes: usize,
     pub(crate) delete_delay: Duration,
     settings: Mutex<RemoteSettings>,
@@ -146,6 +148,7 @@ impl<I: Io> Storage<I> {
                 self.cluster_id(),
                 tiered.request_timeout,
             ),
+            url: tiered.location.to_string(),
             chunk_bytes: tiered.chunk_bytes,
             delete_delay: tiered.delete_delay,
             settings: Mutex::new(settings),

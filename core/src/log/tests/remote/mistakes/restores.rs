@@ -152,13 +152,25 @@ fn backup_that_has_claimed_a_mistyped_store_leaves_it_only_with_consent() {
         offload(&mut restored, &mut own, &mut wrong);
         assert_is_rejected(&restored, &own, &bucket);
 
-        let (mut plain, mut ownerless) = (restored.clone(), bucket.clone());
+        let (mut other, mut ownerless) = (restored.clone(), bucket.clone());
+        // This consent is for the mistyped store only.
+        other.take_over(Terms::KeepStore);
+        other.access(&mut wrong.owner.clone());
         ownerless.owner = None;
-        plain.take_over(Terms::Plain);
-        assert_eq!(
-            plain.lead(&own, &mut ownerless, 0),
-            Action::Stop(Stop::OtherStore, None)
-        );
+        for terms in [Terms::AcceptLoss, Terms::Plain, Terms::AcceptLoss] {
+            other.take_over(terms);
+            assert_eq!(
+                other.lead(&own, &mut ownerless, 0),
+                Action::Stop(Stop::OtherStore, None)
+            );
+        }
+        other.take_over(Terms::KeepStore);
+        other.access(&mut ownerless.owner);
+        other.take_over(Terms::AcceptLoss);
+        assert!(!matches!(
+            other.lead(&own, &mut ownerless, 0),
+            Action::Stop(..)
+        ));
 
         restored.take_over(Terms::KeepStore);
         let expected = if count < end {
@@ -183,6 +195,31 @@ fn clones_and_their_original_reject_each_others_stores() {
     }
     for (cluster, store) in [(0, 1), (1, 0), (1, 2)] {
         assert_is_rejected(&all[cluster].0, &own, &all[store].1);
+    }
+    bucket.owner = bucket.owner.map(Owner::released);
+    assert_is_rejected(&all[1].0, &own, &bucket);
+}
+
+#[test]
+fn store_that_any_tool_has_copied_to_another_url_is_another_store() {
+    for is_snapshot in [false, true] {
+        let (mut original, mut bucket, mut own) = (Cluster::new(1), Bucket::default(), log_of(20));
+        offload(&mut original, &mut own, &mut bucket);
+        let (mut clone, mut copy) = (original.clone(), bucket.clone());
+        (clone.random, clone.url) = (SplitMix(2), "s3://copy");
+        if is_snapshot {
+            clone.claim_step(&mut copy.owner, Intent::Renew);
+        } else {
+            clone.submit(Change::Disk(1, Uuid::ZERO, 2));
+            clone.take_over(Terms::Plain);
+        }
+        assert_eq!(clone.lead(&own, &mut copy, 0), Action::Wait);
+        core::mem::swap(&mut original.url, &mut clone.url);
+        assert_is_rejected(&original, &own, &copy);
+        assert_is_rejected(&clone, &own, &bucket);
+        // A backup from before the move.
+        original.take_over(Terms::KeepStore);
+        assert_eq!(original.lead(&own, &mut copy, 0), Action::Wait);
     }
 }
 
