@@ -115,31 +115,6 @@ proptest! {
     }
 
     #[test]
-    fn earlier_copy_of_a_directory_is_reported_and_the_current_one_never_is(
-        ops in proptest::collection::vec(op(), 0..300),
-    ) {
-        let (mut model, mut tokens) = (journaling(), Vec::from([Token::new(4)]));
-        for op in &ops {
-            model.journal.name_directory(0, "t-0");
-            tokens.extend(model.segments[0].token);
-            model.apply(op);
-        }
-        tokens.dedup();
-        let (journal, it) = (parse(&model.file), &model.segments[0]);
-        let is_whole = it.durable.starts_with(&it.cached[..it.acknowledged]);
-        for token in &tokens {
-            for name in [token.file_name(), Token::released_name(Some(*token))] {
-                let files = [Listed { name, len: 0 }];
-                let defect = Replayer::new("t-0", &files, true).defect(&journal);
-                match Some(token) == tokens.last() {
-                    true => prop_assert_ne!(defect, Some(Defect::Outdated)),
-                    false => prop_assert!(is_whole || defect == Some(Defect::Outdated)),
-                }
-            }
-        }
-    }
-
-    #[test]
     fn offline_replay_gives_up_entries_only_if_the_loss_is_accepted(
         ops in proptest::collection::vec(op(), 0..200),
         [is_missing, accepts_loss, has_absent, lacks_ids] in any::<[bool; 4]>(),
@@ -174,6 +149,36 @@ proptest! {
         }
         prop_assert_eq!(has_guard, result.is_incomplete);
         prop_assert!(has_journal == has_guard || has_journal && lacks_ids && !accepts_loss);
+    }
+}
+
+proptest! {
+    // About one case in fifty needs the entries of a second token.
+    #![proptest_config(ProptestConfig::with_cases(640))]
+
+    #[test]
+    fn earlier_copy_of_a_directory_is_reported_and_the_current_one_never_is(
+        ops in proptest::collection::vec(op(), 0..300),
+    ) {
+        let (mut model, mut tokens) = (journaling(), Vec::from([Token::new(4)]));
+        for op in &ops {
+            model.journal.name_directory(0, "t-0");
+            tokens.extend(model.segments[0].token);
+            model.apply(op);
+        }
+        tokens.dedup();
+        let (journal, it) = (parse(&model.file), &model.segments[0]);
+        let is_whole = it.durable.starts_with(&it.cached[..it.acknowledged]);
+        for token in &tokens {
+            for name in [token.file_name(), Token::released_name(Some(*token))] {
+                let files = [Listed { name, len: 0 }];
+                let defect = Replayer::new("t-0", &files, true).defect(&journal);
+                match Some(token) == tokens.last() {
+                    true => prop_assert_ne!(defect, Some(Defect::Outdated)),
+                    false => prop_assert!(is_whole || defect == Some(Defect::Outdated)),
+                }
+            }
+        }
     }
 }
 
