@@ -14,7 +14,7 @@
 
 use ottla_wire::Uuid;
 
-use super::ownership::Marking;
+use super::{FileName, FileSuffix, Listed, ownership::Marking};
 
 /// Listed for an entry whose topic is unknown, until the metadata confirms its directory.
 pub const UNKNOWN_TOPIC: Uuid = Uuid([0; 16]);
@@ -84,6 +84,20 @@ impl Entry {
 #[must_use]
 pub fn may_list(listed: Uuid, topic: Uuid) -> bool {
     listed == topic || listed == UNKNOWN_TOPIC
+}
+
+/// Whether a directory with only these files is left from an interrupted creation. It has no topic
+/// id and no data, so it is deleted, while any other directory in a new replica's place is stray.
+#[must_use]
+pub fn is_partly_created(files: &[Listed], was_used: bool) -> bool {
+    let is_blank = |file: &Listed| match FileName::parse(&file.name) {
+        Some(
+            (FileName::PartitionMetadata, Some(FileSuffix::Unfinished))
+            | (FileName::LeaderEpochCheckpoint, _),
+        ) => true,
+        _ => file.len == 0,
+    };
+    !was_used && files.iter().all(is_blank)
 }
 
 /// A directory that has a replica's name.

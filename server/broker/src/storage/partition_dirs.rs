@@ -9,11 +9,12 @@ use std::{
 
 use futures_util::FutureExt;
 use ottla_core::{
-    log::{FileName, Log, checkpoint, summary::Owner},
+    journal::recovery::was_used,
+    log::{FileName, Listed, Log, checkpoint, placement, summary::Owner},
     partition::{Partition, PartitionConfig, TopicPartition},
     replica::{CheckpointedState, Replica, Start},
 };
-use ottla_io::{Disk, Io};
+use ottla_io::{Disk, Io, disk::Entry};
 
 use super::{
     CreateError, Shared, Uuid,
@@ -154,10 +155,26 @@ impl<I: Io> Shared<I> {
         Ok(())
     }
 
-    /// Renames an existing directory at this path as stray.
+    /// Whether this directory is left from an interrupted creation. An unreadable one is not.
+    async fn is_partly_created(&self, dir: &Path) -> bool {
+        let entries = self.io.disk().list(dir).await.ok();
+        let file = |it: Entry| {
+            (!it.is_dir).then_some(Listed {
+                name: it.name,
+                len: it.len,
+            })
+        };
+        let files: Option<Vec<_>> = entries.and_then(|it| it.into_iter().map(file).collect());
+        files.is_some_and(|it| placement::is_partly_created(&it, was_used(&it)))
+    }
+
+    /// Deletes a partly created directory at this path, and renames any other as stray.
     async fn free_name(&self, dir: &Path) -> io::Result<()> {
         match self.io.disk().metadata(dir).await {
-            Ok(found) if found.is_dir => self.rename_as_stray(dir).await,
+            Ok(found) if found.is_dir => match self.is_partly_created(dir).await {
+                true => self.discard(dir, Duration::ZERO).await,
+                false => self.rename_as_stray(dir).await,
+            },
             // A plain file is not a log. The error asks the operator to remove it.
             Ok(_) => Err(io::ErrorKind::NotADirectory.into()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

@@ -132,3 +132,35 @@ fn shorter_copy_in_another_log_directory_does_not_lead() {
         });
     }
 }
+
+#[test]
+fn interrupted_creation_leaves_a_stray_directory_only_if_it_has_data() {
+    for (file, contents, is_kept) in [
+        ("partition.metadata.tmp", "version: 0", false),
+        ("partition.metadata", "", false),
+        ("00000000000000000000.log", "", false),
+        ("00000000000000000007.log", "", true),
+        ("notes", "text", true),
+        ("saved/notes", "", true),
+    ] {
+        run(move |io, dir| async move {
+            let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
+            abandon(&io, storage).await;
+            let path = dir.join("data/orders-0").join(file);
+            io.disk()
+                .create_dir_all(path.parent().unwrap())
+                .await
+                .unwrap();
+            io.disk().replace(&path, contents.into()).await.unwrap();
+            let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
+            let created = storage.create(name(), TOPIC, PartitionConfig::default(), 0);
+            assert_eq!(append(&created.await.unwrap(), "first").await, 0);
+            let entries = io.disk().list(&dir.join("data")).await.unwrap();
+            assert_eq!(
+                entries.iter().any(|it| it.name.ends_with("-stray")),
+                is_kept,
+                "{file}"
+            );
+        });
+    }
+}
