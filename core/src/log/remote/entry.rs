@@ -27,6 +27,8 @@ pub struct Entry {
     pub(super) local_start: i64,
     /// Ascending sessions, each with the valid end of those since the previous one.
     pub(super) truncations: Vec<(u32, i64)>,
+    /// Identifies the last segment, if there is one. Entries of version 1 lack it.
+    pub(super) fingerprint: Option<u32>,
 }
 
 impl Entry {
@@ -78,13 +80,15 @@ impl Entry {
             self.local_start,
         ]);
         numbers.extend(self.truncations.iter().flat_map(|it| [it.0.into(), it.1]));
+        numbers.extend(self.fingerprint.map(i64::from));
         numbers
     }
 
     pub(super) fn parse(numbers: &[i64]) -> Option<Self> {
         let (&[version, generation, period, epoch], rest) = numbers.split_first_chunk()?;
         let (&[first, last, log_start, end, local_start], rest) = rest.split_first_chunk()?;
-        let truncations = rest.as_chunks().0.iter().take(TRUNCATIONS_MAX);
+        let (truncations, fingerprint) = rest.as_chunks();
+        let truncations = truncations.iter().take(TRUNCATIONS_MAX);
         let truncations = truncations.map(|&[session, at]| Some((session.try_into().ok()?, at)));
         Some(Self {
             version,
@@ -96,6 +100,22 @@ impl Entry {
             end,
             local_start,
             truncations: truncations.collect::<Option<_>>()?,
+            fingerprint: fingerprint.first().and_then(|&it| it.try_into().ok()),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_with_and_without_a_fingerprint_are_read_whole() {
+        let numbers = [3, 0, 0, 1, 70, 72, 0, 40, 20, 71, 30, 1234];
+        for (len, fingerprint) in [(11, None), (12, Some(1234))] {
+            let entry = Entry::parse(&numbers[..len]).unwrap();
+            assert_eq!((entry.valid_end(70), entry.fingerprint), (30, fingerprint));
+            assert_eq!(entry.numbers(), numbers[..len]);
+        }
     }
 }

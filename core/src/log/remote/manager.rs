@@ -254,6 +254,7 @@ impl RemoteLogManager {
                 if (it.log_start, it.end()) != (self.entry.log_start, self.entry.end) =>
             {
                 self.entry.version += 1;
+                self.entry.fingerprint = it.fingerprint(it.end());
                 (self.entry.log_start, self.entry.end) = (it.log_start, it.end());
                 (
                     State::Committed(it),
@@ -358,6 +359,7 @@ impl RemoteLogManager {
             (State::Committing(it), Input::Committed) | (State::Committed(it), Input::Recorded) => {
                 (self.inspected, self.compared) = Default::default();
                 if !self.has_ledger {
+                    self.entry.fingerprint = None;
                     (self.entry.log_start, self.entry.end) = (it.log_start, it.end());
                 }
                 let is_recorded =

@@ -228,6 +228,18 @@ impl Manifest {
         last.map_or(self.log_start, |it| it.end)
     }
 
+    /// A hash of the segment that has the last record below `end`. It leaves out the segment's id,
+    /// which two copies of a cluster can share, and which changes with a second upload.
+    pub(super) fn fingerprint(&self, end: i64) -> Option<u32> {
+        let segment = self.segments.get(self.position_of(end.saturating_sub(1)))?;
+        let numbers = [
+            segment.start,
+            segment.max_timestamp,
+            segment.record_bytes.into(),
+        ];
+        (segment.start < end).then(|| crc32fast::hash(numbers.map(i64::to_be_bytes).as_flattened()))
+    }
+
     /// Whether this manifest names the object.
     pub(super) fn contains(&self, start: i64, id: SegmentId) -> bool {
         let found = self.segments.binary_search_by_key(&start, |it| it.start);

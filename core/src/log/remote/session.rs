@@ -10,7 +10,9 @@
 //! | a store that had no owner has nothing of the partition | | stop, except with `--accept-loss` |
 //! | uploaded records are in no object | stop | with `--accept-loss`, continue with a gap |
 //! | the ledger does not know the manifest, or the remote log is longer | | compare the records (`compare.rs`) |
-//! | that finds a missing or damaged object | | stop, except with an option |
+//! | the last uploaded segment differs, and no local record confirms the store | stop | stop, except with or after `--keep-store` |
+//! | that segment is missing, and no local record confirms the store | stop | stop, except with `--accept-loss` |
+//! | a comparison finds a missing or damaged object | | stop, except with an option |
 //! | the leader's log is a prefix of the remote one | continue after the remote records | the same |
 //! | the leader has other records than the store | stop, except after an unclean election | with `--accept-loss`, truncate the remote log; with `--keep-store`, continue after it |
 //! | an earlier truncation has removed the records before its local log | restore their objects (`lineage.rs`) | |
@@ -97,6 +99,8 @@ pub(super) struct Start {
     lineage: Option<Lineage>,
     /// The result of comparing the records, if that was necessary.
     shared: Option<Shared>,
+    /// Why the store may have another cluster's records below the ledger's end.
+    doubt: Option<Stop>,
 }
 
 impl Start {
@@ -120,7 +124,6 @@ impl Start {
             entry = Entry {
                 version: entry.version,
                 generation: entry.generation,
-
                 sessions: manifest.sessions,
                 end: if is_absent { log.log_start() } else { 0 },
                 ..Entry::default()
@@ -165,6 +168,7 @@ impl Start {
             tail_session: 0,
             lineage: None,
             shared: None,
+            doubt: None,
             is_absent,
             entry,
             manifest,
@@ -291,9 +295,47 @@ impl Start {
         self.gaps = self.manifest.gaps(self.needed_end).collect();
     }
 
+    /// Checks the last uploaded segment. Two copies of a store can have the same id and sessions.
+    fn find_doubt(&self) -> Option<Stop> {
+        let (own, end) = (self.entry.fingerprint?, self.entry.end);
+        if self
+            .manifest
+            .segments
+            .first()?
+            .start
+            .max(self.manifest.log_start)
+            >= end
+        {
+            return None;
+        }
+        match self.manifest.fingerprint(end) {
+            Some(stored) => (stored != own).then_some(Stop::OtherStore),
+            None => self
+                .gap_at(end - 1)
+                .map(|it| Stop::Missing(it.start, it.end)),
+        }
+    }
+
+    /// The doubt, if it concerns records that have left the disk, and neither an equal local record
+    /// nor the operator has settled it.
+    fn unsettled_doubt(&self, log: &Log) -> Option<Stop> {
+        let is_accepted = match self.doubt? {
+            Stop::OtherStore => self.takes_over_on(Terms::accepts_other_store),
+            _ => self.takes_over_on(Terms::accepts_loss),
+        };
+        let is_confirmed = self
+            .shared
+            .as_ref()
+            .is_some_and(|it| it.end > log.log_start());
+        self.doubt
+            .filter(|_| self.manifest.log_start < log.log_start() && !is_confirmed && !is_accepted)
+    }
+
     /// The next records to compare, once all objects are adopted.
     pub(super) fn next_overlap(&mut self, compared: &Compared, log: &Log) -> Option<Overlap> {
+        self.doubt = self.find_doubt();
         let is_needed = match self.is_recorded {
+            true if self.doubt.is_some() => self.refusal().is_none(),
             true => {
                 self.takes_over_on(|it| it == Terms::Plain) && log.log_end() < self.manifest.end()
             }
@@ -335,7 +377,12 @@ impl Start {
             .iter()
             .filter(|_| self.is_take_over());
         let own = epochs.find(|it| it.epoch > self.entry.leader_epoch);
-        let end = self.manifest.divergence(log);
+        let mut end = self.manifest.divergence(log);
+        if let (Some(_), Some(shared)) = (self.doubt, &self.shared)
+            && shared.unreadable.is_none()
+        {
+            end = end.min(shared.end);
+        }
         let compared = self.shared.as_ref().filter(|_| !self.is_recorded);
         let own = compared.map(|it| it.end).or(own.map(|it| it.start_offset));
         own.map_or(end, |it| it.min(end)).max(self.own_start)
@@ -364,6 +411,7 @@ impl Start {
 
     fn stop(mut self, stop: Stop, shared_end: i64, log: &Log) -> Verdict {
         let end = shared_end.min(log.log_start());
+        let is_doubted = self.unsettled_doubt(log).is_some();
         let is_wrong_store = matches!(
             stop,
             Stop::WrongStore | Stop::OtherCluster | Stop::OtherStore
@@ -383,7 +431,7 @@ impl Start {
         let is_unknown = is_wrong_store || self.is_unknown && self.manifest.segments.is_empty();
         Verdict::Stop {
             stop,
-            readable: (!is_unknown).then(|| Arc::new(self.manifest)),
+            readable: (!is_unknown && !is_doubted).then(|| Arc::new(self.manifest)),
             stored_end,
         }
     }
@@ -396,7 +444,7 @@ impl Start {
         }
         let shared_end = self.shared_end(log);
         let stop = self.refusal().or_else(|| self.missing(log.log_end()));
-        if let Some(stop) = stop.or_else(|| self.unreadable()) {
+        if let Some(stop) = stop.or(self.unreadable()).or(self.unsettled_doubt(log)) {
             return self.stop(stop, shared_end, log);
         }
         // Clients may have seen the other copy's epochs.
@@ -490,6 +538,7 @@ impl Start {
             leader_epoch: self.leader_epoch,
             log_start: manifest.log_start,
             end: manifest.end(),
+            fingerprint: manifest.fingerprint(manifest.end()),
             local_start,
             ..entry
         };

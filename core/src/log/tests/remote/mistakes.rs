@@ -1,5 +1,6 @@
 //! Copied clusters, wrong stores and restored manifests, with the ledger of a real image.
 
+mod copies;
 mod elections;
 mod restores;
 
