@@ -27,7 +27,7 @@ pub struct Entry {
     pub(super) local_start: i64,
     /// Ascending sessions, each with the valid end of those since the previous one.
     pub(super) truncations: Vec<(u32, i64)>,
-    /// Identifies the last segment, if there is one. Entries of version 1 lack it.
+    /// Identifies the last segment, if there is one. It is optional in a stored entry.
     pub(super) fingerprint: Option<u32>,
 }
 
