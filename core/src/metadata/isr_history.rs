@@ -75,14 +75,10 @@ impl PartitionImage {
         if isr.iter().any(|id| !self.is_in_sync(*id)) {
             self.isr_history.expansion_epoch = self.leader_epoch + i32::from(change.leader >= 0);
         }
-        let has_joined = |id| isr.contains(id);
         if change.leader >= 0 && !(self.leader().is_some() && self.is_in_sync(change.leader)) {
-            // This leader can have any log.
+            // This leader can have any log, also if it comes from the ELR.
             self.isr_history.rejoin_epoch = None;
-        } else if *self.isr == [self.leader]
-            && isr.len() > 1
-            && self.eligible_leader_replicas.iter().all(has_joined)
-        {
+        } else if *self.isr == [self.leader] && isr.len() > 1 {
             self.isr_history.rejoin_epoch = Some(self.leader_epoch);
         }
     }
@@ -97,10 +93,11 @@ mod tests {
         const SAME: i32 = -2;
         type Ids = &'static [i32];
         // The leader, ISR and ELR in epoch 7; the new leader and ISR; the rejoin epoch, 3 before.
-        let rows: [(i32, Ids, Ids, i32, Ids, Option<i32>); 9] = [
+        let rows: [(i32, Ids, Ids, i32, Ids, Option<i32>); 10] = [
             (1, &[1], &[], SAME, &[1, 2], Some(7)),
             (1, &[1], &[2], SAME, &[1, 2], Some(7)),
-            (1, &[1], &[3], SAME, &[1, 2], Some(3)),
+            (1, &[1], &[3], SAME, &[1, 2], Some(7)),
+            (1, &[1, 2], &[3], 3, &[3], None),
             (1, &[1], &[], SAME, &[1], Some(3)),
             (1, &[1, 3], &[], SAME, &[1, 2, 3], Some(3)),
             (1, &[1, 2], &[], 2, &[2], Some(3)),
