@@ -62,6 +62,13 @@ struct Replay {
     undo: Vec<ProducerUndo>,
 }
 
+enum Position {
+    Need(Request),
+    Found,
+    /// The batch also has earlier records of the log, from this offset on.
+    InsideBatch(i64),
+}
+
 enum PhaseOutcome {
     Next(Phase),
     Read(Request),
@@ -117,7 +124,8 @@ impl Log {
 }
 
 impl Truncation {
-    /// The log end offset after the truncation.
+    /// The log end offset after the truncation. A batch is removed whole, so a step lowers an
+    /// offset inside one. The checkpoint must follow before that step's effects are executed.
     #[must_use]
     pub fn offset(&self) -> i64 {
         self.offset
@@ -149,8 +157,12 @@ impl Truncation {
                 Phase::Times => self.times(log, read),
                 Phase::Aborted => self.aborted(log, read),
                 Phase::FindPosition(scan) => match find_position(scan, self.offset, log, read)? {
-                    Some(request) => PhaseOutcome::Read(request),
-                    None => {
+                    Position::Need(request) => PhaseOutcome::Read(request),
+                    Position::InsideBatch(start) => {
+                        self.offset = start;
+                        PhaseOutcome::Next(Phase::Offsets)
+                    }
+                    Position::Found => {
                         let position = scan.at;
                         self.truncate_at(log, position, out);
                         PhaseOutcome::Next(Phase::Snapshots)
@@ -374,7 +386,7 @@ fn find_position(
     offset: i64,
     log: &mut Log,
     read: Option<Bytes>,
-) -> Result<Option<Request>, Damaged> {
+) -> Result<Position, Damaged> {
     if let Some(bytes) = read {
         scan.supply(bytes);
     }
@@ -382,17 +394,21 @@ fn find_position(
     let segment = &mut log.segments[at];
     loop {
         match scan.next() {
-            Scanned::Need(request) => return Ok(Some(request)),
+            Scanned::Need(request) => return Ok(Position::Need(request)),
             Scanned::Batch {
                 header, position, ..
             } => {
                 if header.last_offset() >= offset {
                     scan.at = position;
-                    return Ok(None);
+                    let start = header.base_offset.max(segment.base).max(log.log_start);
+                    return Ok(match start < offset {
+                        true => Position::InsideBatch(start),
+                        false => Position::Found,
+                    });
                 }
                 segment.update_largest_timestamp(header.max_timestamp, header.last_offset());
             }
-            Scanned::End => return Ok(None),
+            Scanned::End => return Ok(Position::Found),
             Scanned::Damaged { position, reason } => {
                 return Err(Damaged {
                     segment: segment.base,

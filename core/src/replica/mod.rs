@@ -45,6 +45,7 @@ use crate::{
 /// | Reopening | `Opened` | Open, with the last configuration and role |
 /// | Reopening | `CheckpointFailed`, `OpenFailed` | Reopening, after a back-off; the replica is [`Fault::Offline`] |
 /// | Reopening | `OpenFailed` in a sync | the same, and unsynced records are truncated too |
+/// | Reopening | `OpenFailed` inside a batch | Reopening at once, with a truncation to the start of that batch |
 /// | Reopening, never opened | `OpenFailed` on corruption | Failed, until the process restarts |
 /// | any | `Lead` in a fenced epoch | the same, without a leader; the replica is [`Fault::Fenced`] |
 /// | any | [`stop`](Self::stop) | Closed |
@@ -524,8 +525,8 @@ impl Replica {
             .cut_to
             .is_some_and(|cut_to| log_end < cut_to.min(self.checkpointed_recovery_point))
         {
-            // A truncation inside a batch removes all of it. The checkpoint must not cover the
-            // records that replace it.
+            // The log ends below the truncation point. The checkpoint must not cover the records
+            // that are appended there.
             self.state = State::Reopening(Reopen {
                 cut_to: Some(log_end),
                 ..reopen
@@ -557,6 +558,12 @@ impl Replica {
         let State::Reopening(reopen) = &mut self.state else {
             return;
         };
+        if let OpenFailure::InsideBatch(start) = failure
+            && Some(start) < reopen.cut_to
+        {
+            reopen.cut_to = Some(start);
+            return;
+        }
         if !core::mem::replace(&mut reopen.has_failed, true) {
             out(Output::FaultChanged);
         }

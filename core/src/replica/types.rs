@@ -72,6 +72,8 @@ pub enum OpenFailure {
     Sync(FlushPolicy),
     /// Durable data is corrupt.
     Corrupt,
+    /// The truncation point is inside the batch that starts at this offset. Nothing was truncated.
+    InsideBatch(i64),
 }
 
 /// An output of [`Replica::step`](super::Replica::step).

@@ -247,21 +247,20 @@ impl Run {
             }
             Op::Truncate { back } => {
                 self.mark_written();
-                // Replicas diverge only at batch boundaries.
                 let (start, target) = (
                     self.fixture.log.log_start(),
                     self.fixture.log.log_end() - back,
                 );
-                let mut bases = self
-                    .fixture
-                    .model
-                    .iter()
-                    .map(|batch| header(batch).base_offset);
-                let Some(offset) = bases.find(|&base| base >= target && base >= start) else {
+                let mut headers = self.fixture.model.iter().map(|batch| header(batch));
+                let Some(first) =
+                    headers.find(|it| it.last_offset() >= target && it.base_offset >= start)
+                else {
                     return;
                 };
-                self.recovery_point = self.recovery_point.min(offset);
-                self.fixture.truncate(offset);
+                self.recovery_point = self.recovery_point.min(first.base_offset);
+                // The leader's epoch can end inside a batch of the follower.
+                self.fixture.truncate(target.max(first.base_offset));
+                assert_eq!(self.fixture.log.log_end(), first.base_offset);
                 self.mark_written();
             }
             Op::Retain { bytes } => {

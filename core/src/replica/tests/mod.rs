@@ -170,6 +170,26 @@ fn follower_fetch_does_not_advance_the_high_watermark_of_an_offline_leader() {
 }
 
 #[test]
+fn checkpoint_is_lowered_to_the_start_of_a_batch_before_that_is_truncated() {
+    let mut world = World::new(Assigned::OnlyReplica);
+    (0..3).for_each(|_| world.apply(Event::Append));
+    world.run_until_idle();
+    world.apply(Event::Checkpoint);
+    world.apply(Event::Elect(Assigned::Follower));
+    world.apply(Event::Diverge(1));
+    world.apply(Event::Drive(Disk::Works));
+    world.acknowledged = 1;
+    world.step(Input::OpenFailed(OpenFailure::InsideBatch(1)));
+    assert_eq!(
+        (world.action(), world.fault()),
+        (Action::LowerCheckpoint, None)
+    );
+    world.run_until_idle();
+    assert!(world.is_online());
+    assert_eq!((world.file.len(), world.checkpoint), (1, 1));
+}
+
+#[test]
 fn checkpoint_is_lowered_again_if_a_truncation_ends_below_its_offset() {
     let mut world = World::new(Assigned::OnlyReplica);
     (0..3).for_each(|_| world.apply(Event::Append));

@@ -237,7 +237,9 @@ async fn open<I: Io>(
             }
         }
         Err(error) => {
-            tracing::error!(partition = %hosted.name, %error, "failed to reopen the partition");
+            if !matches!(error, recovery::RecoverError::InsideBatch(_)) {
+                tracing::error!(partition = %hosted.name, %error, "failed to reopen the partition");
+            }
             hosted.step(replica::Input::OpenFailed(error.as_failure(flush)));
         }
     }

@@ -52,6 +52,9 @@ pub(super) enum RecoverError {
     /// The journal was damaged while this process was using it.
     #[error("{0}; restart the node")]
     Journal(Defect),
+    /// The truncation must be repeated with the first offset of a batch.
+    #[error("the truncation point is inside the batch at offset {0}")]
+    InsideBatch(i64),
 }
 
 impl RecoverError {
@@ -65,6 +68,7 @@ impl RecoverError {
         match self {
             Self::Io(_) => OpenFailure::Io,
             Self::Sync(_) => OpenFailure::Sync(flush),
+            Self::InsideBatch(start) => OpenFailure::InsideBatch(*start),
             Self::Recovery(_) | Self::Truncation(_) | Self::Journal(_) => OpenFailure::Corrupt,
         }
     }
@@ -398,6 +402,9 @@ async fn truncate<I: Io>(
     let (mut effects, mut read) = (Vec::new(), None);
     loop {
         let step = truncation.step(log, read.take(), &mut effects);
+        if truncation.offset() < offset {
+            return Err(RecoverError::InsideBatch(truncation.offset()));
+        }
         let cut = effects
             .iter()
             .enumerate()
