@@ -17,11 +17,10 @@ impl Partition {
             self.retention_due = Some(now.monotonic.after(RETENTION_PAUSE));
             return;
         }
-        let high_watermark = self.replication.high_watermark();
-        let local = self.local_retention();
+        let (end, local) = (self.retention_end(), self.local_retention());
         let retained = self
             .log
-            .retain_locally(now.wall, high_watermark, local, &mut self.effects);
+            .retain_locally(now.wall, end, local, &mut self.effects);
         if retained.more {
             self.retention_due = Some(now.monotonic.after(RETENTION_PAUSE));
         }

@@ -1,8 +1,9 @@
-//! Whether the follower of a compacted log may keep its records when it meets a new leader.
+//! Whether a follower may continue a compacted or emptied log when it meets a new leader.
 //!
 //! Leader epochs alone cannot tell. A leader that copied a compacted log may have too late a start
 //! for an epoch. And an unclean election may lose a record for which only some replicas have
-//! removed an earlier one (`docs/adr/0021-compaction.md`).
+//! removed an earlier one (`docs/adr/0021-compaction.md`). An emptied log reports no epoch, and
+//! would lack the records that an unclean leader has appended below its end.
 //!
 //! | state | fetch offset | response | result |
 //! | --- | --- | --- | --- |
@@ -32,7 +33,7 @@ pub(super) const BEYOND_ANY_LOG: i64 = 1 << 62;
 pub(super) struct Rejoin {
     last_batch: LastBatch,
     /// The last leader epoch in which this process has reported its log end to a leader, which may
-    /// have added it to the ISR since.
+    /// have added it to the ISR since, or has discarded its log at that leader's response.
     reported_in: Option<i32>,
     pub(super) comparison: Comparison,
     pub(super) copy: SlowCopy,
@@ -68,17 +69,44 @@ impl Partition {
         self.predates(self.config.consent.unclean_epoch)
     }
 
+    /// Whether this replica is out of sync, and has had no record since `election`.
+    fn ends_before(&self, election: Option<i32>) -> bool {
+        let offset = self.log.log_start().max(self.log.log_end() - 1);
+        let last = self.log.epochs().epoch_for_offset(offset);
+        self.config.consent.is_out_of_sync && last < election
+    }
+
     fn predates(&self, election: Option<i32>) -> bool {
-        let consent = self.config.consent;
-        let Some(unclean) = election.filter(|_| consent.is_out_of_sync) else {
+        let Some(unclean) = election.filter(|_| self.ends_before(election)) else {
             return false;
         };
-        let end = self.log.log_end();
-        let last = self.log.epochs().epoch_for_offset(end - 1);
-        self.config.log.compact
-            && self.log.log_start() < end
-            && unclean <= self.replication.epoch()
-            && last.max(self.rejoin.reported_in) < Some(unclean)
+        let is_incomparable = match self.log.log_end() {
+            end if end == self.log.log_start() => end > 0,
+            _ => self.config.log.compact,
+        };
+        is_incomparable && unclean <= self.replication.epoch() && self.rejoin.reported_in < election
+    }
+
+    /// Retention deletes only below this offset. A log from before an unclean election keeps its
+    /// last record, whose epoch shows the leader where it diverges.
+    pub(super) fn retention_end(&self) -> i64 {
+        let consent = self.config.consent;
+        let keeps_last = self.ends_before(consent.unclean_epoch.max(consent.unseen_epoch));
+        self.replication
+            .high_watermark()
+            .min(self.log.log_end() - i64::from(keeps_last))
+    }
+
+    /// Discards a log from before an unclean election.
+    fn discard_predating(&mut self, leader_start: i64, out: &mut Vec<Output>) {
+        self.rejoin.reported_in = Some(self.replication.epoch());
+        match self.log.log_end() {
+            // A restart at the same offset would keep the producers of the lost records.
+            end if end == self.log.log_start() => {
+                self.truncate_fully_and_start_at(leader_start.min(end - 1), out)
+            }
+            _ => self.copy_again(leader_start, out),
+        }
     }
 
     /// Begins a fetch. Returns its offset, if it only checks the local log.
@@ -108,7 +136,7 @@ impl Partition {
     ) -> bool {
         let end = self.log.log_end();
         if self.predates_unclean_election() {
-            self.copy_again(leader.log_start, out);
+            self.discard_predating(leader.log_start, out);
             return false;
         }
         if self.predates(self.config.consent.unseen_epoch) {
@@ -119,7 +147,7 @@ impl Partition {
             };
             match leader_end.is_none_or(|end| self.keeps_committed(end, leader.log_start)) {
                 true => self.fetch_loop.back_off(now),
-                false => self.copy_again(leader.log_start, out),
+                false => self.discard_predating(leader.log_start, out),
             }
             return false;
         }

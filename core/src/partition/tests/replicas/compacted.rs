@@ -20,20 +20,28 @@ fn stored(node: &World) -> Model {
         .collect()
 }
 
+fn assign(node: &mut World, epoch: i32, unclean: Option<i32>) {
+    node.config.consent.unclean_epoch = unclean;
+    node.config.consent.is_out_of_sync = true;
+    node.step(Input::Configure(Box::new(node.config.clone())));
+    node.role = AssignedRole::Follow { epoch, leader: 0 };
+    node.step(Input::Follow { epoch, leader: 0 });
+}
+
 /// Follows a leader until it would add the node to the ISR. Returns whether the log was ever empty.
 fn follow(node: &mut World, epoch: i32, log: &Model, committed: i64, unclean: Option<i32>) -> bool {
+    node.config.log.compact = true;
+    assign(node, epoch, unclean);
+    catch_up(node, epoch, log, committed)
+}
+
+fn catch_up(node: &mut World, epoch: i32, log: &Model, committed: i64) -> bool {
     let end = log.last_key_value().map_or(0, |it| it.0 + 1);
     let starts = log.iter().chain([(&end, &epoch)]);
     let epochs = LeaderEpochs::new(starts.map(|(&start_offset, &epoch)| EpochEntry {
         epoch,
         start_offset,
     }));
-    node.config.log.compact = true;
-    node.config.consent.unclean_epoch = unclean;
-    node.config.consent.is_out_of_sync = true;
-    node.step(Input::Configure(Box::new(node.config.clone())));
-    node.role = AssignedRole::Follow { epoch, leader: 0 };
-    node.step(Input::Follow { epoch, leader: 0 });
     let mut was_empty = false;
     for _ in 0..100 {
         node.run_until_idle();
@@ -224,5 +232,33 @@ proptest! {
             prop_assert_eq!(&stored(&node), &leader);
             prop_assert!(!follow(&mut node, 2, &leader, i64::MAX, None));
         }
+    }
+}
+
+#[test]
+fn follower_whose_records_have_expired_copies_the_whole_log_of_an_unclean_leader() {
+    for (leader_end, knows_election) in [4, 5, 9]
+        .into_iter()
+        .flat_map(|it| [(it, false), (it, true)])
+    {
+        let mut node = Replicas::node(1, 1, 1);
+        assign(&mut node, 0, None);
+        catch_up(&mut node, 0, &model(5, i64::MAX, 0), i64::MAX);
+        respond(&mut node, 5, Found::Records(Bytes::new()));
+        if knows_election {
+            assign(&mut node, 1, Some(1));
+        }
+        node.config.log.retention_ms = Some(Duration::from_secs(1));
+        node.step(Input::Configure(Box::new(node.config.clone())));
+        node.now.wall.0 += 60_000;
+        (0..3).for_each(|_| node.pass(Duration::from_hours(1)));
+        assert!(node.partition.log().log_start() > 1);
+        assert_eq!(node.partition.log().is_empty(), !knows_election);
+
+        node.config.log.retention_ms = None;
+        let leader = model(leader_end, 1, 0);
+        assign(&mut node, 2, Some(1));
+        catch_up(&mut node, 2, &leader, i64::MAX);
+        assert_eq!(stored(&node), leader);
     }
 }
