@@ -480,7 +480,9 @@ impl Start {
             }
         } else if shared_end < manifest.end() {
             let epoch = manifest.epochs.epoch_for_offset(manifest.end() - 1);
-            if !accepts_loss && (self.is_foreign || !local.consent.accepts_loss_of(epoch)) {
+            // A difference that only the comparison has found may be damage in the local log.
+            let needs_operator = self.is_foreign || self.doubt.is_some();
+            if !accepts_loss && (needs_operator || !local.consent.accepts_loss_of(epoch)) {
                 return self.stop(Stop::Diverged(shared_end), shared_end, log);
             }
             marks::REMOTE_LOG_TRUNCATED.reach();

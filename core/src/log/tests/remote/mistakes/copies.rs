@@ -86,3 +86,16 @@ fn earlier_copy_of_the_store_is_completed_if_a_local_record_or_the_operator_conf
         assert_eq!(earlier.store.read_all(), bucket.store.read_all());
     }
 }
+
+#[test]
+fn consent_to_unclean_elections_truncates_no_store_that_differs_within_an_epoch() {
+    let [(mut cluster, own, _), (_, _, mut other)] = diverged([20, 8], false);
+    cluster.consent.allows_unclean_elections = true;
+    let stored = other.store.read_all();
+    let action = cluster.lead(&own, &mut other, 10);
+    assert!(
+        matches!(action, Action::Stop(Stop::Diverged(7), _)),
+        "{action:?}"
+    );
+    assert_eq!(other.store.read_all(), stored);
+}
