@@ -317,7 +317,7 @@ impl Start {
     }
 
     /// The doubt, if it concerns records that have left the disk, and neither an equal local record
-    /// nor the operator has settled it.
+    /// nor the operator has confirmed the store.
     fn unsettled_doubt(&self, log: &Log) -> Option<Stop> {
         let is_accepted = match self.doubt? {
             Stop::OtherStore => self.takes_over_on(Terms::accepts_other_store),
