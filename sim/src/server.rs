@@ -473,6 +473,20 @@ impl Server {
         self.with(|state| state.running.as_ref().is_some_and(is_offline))
     }
 
+    /// The partitions whose logs the running server has yet to reopen after an error.
+    pub(crate) fn offline_partitions(&self) -> Vec<String> {
+        self.with(|state| {
+            let hosted = state
+                .running
+                .iter()
+                .flat_map(|it| it.broker().storage.iter());
+            hosted
+                .filter(|it| !it.is_online())
+                .map(|it| it.name().to_string())
+                .collect()
+        })
+    }
+
     /// The offset of the last applied metadata record, or `None` if the server is not running.
     #[must_use]
     pub fn applied_offset(&self) -> Option<i64> {

@@ -62,19 +62,21 @@ impl Harness {
         }
     }
 
-    /// Waits until every node has reopened its metadata log, which no ISR shows. Reports a
-    /// violation on timeout.
-    pub(super) async fn wait_for_metadata_logs(&self) {
+    /// Waits until every node has reopened its logs. No ISR shows that for the metadata log, or on
+    /// a single node. Reports a violation on timeout.
+    pub(super) async fn wait_for_offline_logs(&self) {
         let offline = || {
-            let server = self
-                .servers()
-                .iter()
-                .find(|it| it.has_offline_metadata_log())?;
-            let name = server.node().name();
-            Some((
-                "stuck_operation",
-                format!("the metadata log of {name} is offline"),
-            ))
+            self.servers().iter().find_map(|server| {
+                let log = match server.has_offline_metadata_log() {
+                    true => "the metadata log".to_owned(),
+                    false => server
+                        .offline_partitions()
+                        .into_iter()
+                        .find(|it| !self.is_destroyed(it))?,
+                };
+                let name = server.node().name();
+                Some(("stuck_operation", format!("{log} of {name} is offline")))
+            })
         };
         self.expect_within(CONVERGENCE_TIMEOUT, offline).await;
     }

@@ -290,9 +290,13 @@ fn generations_continue_after_an_empty_group_is_deleted() {
 }
 
 #[test]
-fn metadata_log_that_waits_to_reopen_is_checked_afterwards() {
-    let dir = TestDir::new("offline-metadata");
-    let scenario = include_str!("../fixtures/metadata-log-reopens-late.toml");
-    let (status, text) = dir.sim(&["run", &dir.file("late.toml", scenario)]);
-    assert_eq!(status, Some(0), "{text}");
+fn log_that_waits_to_reopen_is_checked_afterwards() {
+    let dir = TestDir::new("offline-log");
+    for scenario in [
+        include_str!("../fixtures/metadata-log-reopens-late.toml"),
+        include_str!("../fixtures/offsets-log-reopens-late.toml"),
+    ] {
+        let (status, text) = dir.sim(&["run", &dir.file("late.toml", scenario)]);
+        assert_eq!(status, Some(0), "{text}");
+    }
 }

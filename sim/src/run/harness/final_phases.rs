@@ -80,7 +80,7 @@ impl Harness {
                 "a producer or other non-consumer client has not finished {within:?} after the faults ended"
             ));
         }
-        self.wait_for_metadata_logs().await;
+        self.wait_for_offline_logs().await;
         self.check_logs_are_synced().await;
         self.write_to_model_partitions(|_| true).await;
         if self.scenario().expects_complete_copies() {
