@@ -82,6 +82,9 @@ pub struct PartitionConfig {
     /// The ELR in the metadata (KIP-966).
     #[doc(hidden)]
     pub eligible_leader_replicas: alloc::vec::Vec<i32>,
+    /// The leader epoch in the metadata that this configuration comes from.
+    #[doc(hidden)]
+    pub leader_epoch: Option<i32>,
 }
 
 impl Default for PartitionConfig {
@@ -100,6 +103,7 @@ impl Default for PartitionConfig {
             remote: RemoteConfig::default(),
             consent: LossConsent::default(),
             eligible_leader_replicas: Default::default(),
+            leader_epoch: None,
         }
     }
 }

@@ -250,6 +250,7 @@ impl<'a> Reconciler<'a> {
         config.consent.is_out_of_sync = !partition.is_in_sync(self.node_id)
             && !partition.eligible_leader_replicas.contains(&self.node_id);
         config.eligible_leader_replicas = partition.eligible_leader_replicas.to_vec();
+        config.leader_epoch = Some(partition.leader_epoch);
         let leader = self.image.broker(partition.leader);
         config.consent.has_kafka_leader =
             leader.is_some_and(|it| incarnation::is_kafkas(it.incarnation));

@@ -262,3 +262,28 @@ fn proposal_is_adopted_only_if_the_controller_returns_its_isr() {
         assert_eq!(change.accepted_as(2, other), IsrAnswer::Outdated);
     }
 }
+
+#[test]
+fn lower_min_isr_commits_nothing_in_an_epoch_that_has_ended() {
+    for (epoch, committed) in [(0, 1), (1, 0)] {
+        let mut node = World::empty(1, FlushPolicy::Synced);
+        let lead = |epoch| Input::Lead {
+            epoch,
+            version: epoch,
+            members: vec![(1, true), (2, false)],
+        };
+        node.config.min_insync_replicas = 2;
+        node.step(Input::Configure(node.config.clone().into()));
+        node.step(lead(0));
+        node.append(Acks::Leader);
+        node.run_until_idle();
+        node.pass(Duration::from_secs(10));
+        assert_eq!(node.partition.replication().high_watermark(), 0);
+
+        (node.config.min_insync_replicas, node.config.leader_epoch) = (1, Some(epoch));
+        node.step(Input::Configure(node.config.clone().into()));
+        assert_eq!(node.partition.replication().high_watermark(), committed);
+        node.step(lead(epoch));
+        assert_eq!(node.partition.replication().high_watermark(), 1);
+    }
+}

@@ -250,6 +250,7 @@ impl Broker {
                 Role::Follower { epoch, leader } => (leader, epoch),
                 Role::Leaderless { epoch } => (-1, epoch),
             };
+            assert_eq!(replica.config.leader_epoch, Some(leader.1));
             (
                 replica.topic_id,
                 name.partition,
