@@ -55,6 +55,10 @@ impl Partition {
                 .all(|it| leader_epoch < it.epoch)
             && !self.can_be_elected(replica.id)
         {
+            // The ELR of a later epoch lacks the member that was elected.
+            if self.awaits_role() {
+                return Err(self.not_leader());
+            }
             let end = EpochEnd {
                 leader_epoch,
                 end_offset: start - 1,

@@ -199,10 +199,9 @@ impl Partition {
         let replicas = self.replication.replicas().len().max(1);
         let required = self.config.min_insync_replicas.min(replicas);
         let too_few = self.isr.members.len() < required;
-        // A configuration arrives before the role of the same metadata. An ELR member may have been
-        // elected before the minimum was lowered, so the new value does not apply to this epoch.
-        let is_deposed = self.config.leader_epoch > Some(self.replication.epoch());
-        let too_few = too_few || is_deposed && self.replication.is_frozen();
+        // An ELR member may have been elected before the minimum was lowered, so the new value does
+        // not apply to an earlier epoch.
+        let too_few = too_few || self.awaits_role() && self.replication.is_frozen();
         let frozen = too_few || self.check_online().is_err();
         if self.replication.freeze_high_watermark(frozen).is_some() {
             self.on_high_watermark(out);

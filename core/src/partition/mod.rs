@@ -599,6 +599,12 @@ impl Partition {
         }
     }
 
+    /// Whether the configuration is from a later leader epoch. It arrives before the role of the
+    /// same metadata.
+    fn awaits_role(&self) -> bool {
+        self.config.leader_epoch > Some(self.replication.epoch())
+    }
+
     fn timer(&mut self, now: Now, out: &mut Vec<Output>) {
         if self.condition != Condition::Online {
             return;

@@ -54,6 +54,16 @@ fn replica_that_can_be_elected_keeps_its_log() {
 }
 
 #[test]
+fn former_leader_does_not_empty_the_replica_that_was_elected_from_the_elr() {
+    let mut replicas = after_deletion(&[1], &[0], false);
+    let leader = &mut replicas.nodes[1];
+    leader.config.eligible_leader_replicas.clear();
+    leader.config.leader_epoch = Some(replicas.image.leader_epoch + 1);
+    leader.step(Input::Configure(Box::new(leader.config.clone())));
+    assert_eq!(fetch(&mut replicas), (0, 2));
+}
+
+#[test]
 fn other_replica_drops_its_records_before_it_raises_its_start() {
     // The last ELR is outdated: the ISR has its minimum size again.
     for (isr, elr) in [(&[1, 2][..], &[][..]), (&[1], &[2]), (&[1, 2], &[0])] {
