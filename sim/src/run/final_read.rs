@@ -22,8 +22,7 @@ use crate::{
 
 /// The back-off before retrying a failed request.
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
-/// The time allowed to delete the local copies of uploaded segments.
-const LOCAL_DELETION_TIME: Duration = Duration::from_secs(2);
+
 /// The number of error responses after which an error counts as permanent.
 const MAX_ERRORS: u32 = 20;
 /// The number of pipelined requests. It exceeds the number that a connection serves in a row.
@@ -124,11 +123,7 @@ impl Harness {
         if !self.is_single_node() {
             return;
         }
-        // As in Kafka, a tiered log keeps even an expired segment until it is uploaded.
-        if self.scenario().has_tiered_storage() {
-            self.wait_for_tiering().await;
-            self.world().clock().sleep(LOCAL_DELETION_TIME).await;
-        }
+        self.wait_for_tiering().await;
         let mut raw = RawClient::new(self.checker_node().start(), self.bootstrap());
         for partition in self.partitions() {
             if self.has_retention(partition.name())

@@ -300,3 +300,11 @@ fn log_that_waits_to_reopen_is_checked_afterwards() {
         assert_eq!(status, Some(0), "{text}");
     }
 }
+
+#[test]
+fn retention_of_a_tiered_log_is_checked_after_its_uploads() {
+    let dir = TestDir::new("late-uploads");
+    let scenario = include_str!("../fixtures/uploads-finish-late.toml");
+    let (status, text) = dir.sim(&["run", &dir.file("late.toml", scenario)]);
+    assert_eq!(status, Some(0), "{text}");
+}
