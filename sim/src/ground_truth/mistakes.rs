@@ -50,6 +50,11 @@ impl GroundTruth {
         }
         if let Some(id) = self.cluster.id_of(node) {
             self.commits.on_wiped(id);
+            for (dir, it) in self.partitions.values() {
+                if it.isr.contains(&id) || it.eligible_leader_replicas.contains(&id) {
+                    self.mishandled_members.insert((dir.clone(), id));
+                }
+            }
             if matches!(holders, MetadataHolders::One) {
                 self.commits.restored_voter = Some(id);
             }
@@ -93,6 +98,11 @@ impl GroundTruth {
         self.partitions.values().any(|(name, it)| {
             name == dir && it.last_known_elr.iter().chain(&it.isr).any(was_mishandled)
         })
+    }
+
+    /// Whether an operator changed this replica's disk while it was in the ISR or the ELR.
+    pub(crate) fn is_mishandled_member(&self, dir: &str, id: i32) -> bool {
+        self.mishandled_members.contains(&(dir.to_owned(), id))
     }
 
     /// A copy of `node` starts on `disk`.

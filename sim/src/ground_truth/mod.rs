@@ -182,6 +182,8 @@ pub(crate) struct GroundTruth {
     /// The topics for which a client has sent a change of that setting.
     pub(crate) min_isr_requests: BTreeSet<String>,
     registered_clones: BTreeSet<IpAddr>,
+    /// The replicas, by directory and node id, that were in the ISR or the ELR when mishandled.
+    mishandled_members: BTreeSet<(String, i32)>,
     commits: incomplete_replica::Commits,
     votes: minority_leader::Votes,
     assignments: wrong_assignment::Assignments,
@@ -252,6 +254,7 @@ impl GroundTruth {
             broker_epochs: BTreeMap::new(),
             had_elr: false,
             registered_clones: BTreeSet::new(),
+            mishandled_members: BTreeSet::new(),
             commits: incomplete_replica::Commits::default(),
             votes: minority_leader::Votes::default(),
             assignments: wrong_assignment::Assignments::default(),

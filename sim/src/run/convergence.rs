@@ -222,7 +222,7 @@ impl Harness {
                 let waits = ground_truth::with(|it| it.awaits_mishandled_leader(&name.to_string()));
                 if waits == Some(true)
                     && (one.replicas.len() == 1 || min_isr.is_some_and(|it| it == "1"))
-                    || self.has_shared_diverging_tail(&name.to_string(), one)
+                    || self.has_undecidable_tail(&name.to_string(), one)
                 {
                     // The caller's loop retries on failure.
                     let _ = admin
@@ -235,7 +235,8 @@ impl Harness {
 
     /// Whether two replicas, or one of only two, end with records that another has replaced before
     /// the last leader's epoch. If that one's disk were an older copy, they could be committed.
-    fn has_shared_diverging_tail(&self, dir: &str, partition: &Partition) -> bool {
+    /// A restored member of the ISR suffices alone, because nothing shows which disk is the copy.
+    fn has_undecidable_tail(&self, dir: &str, partition: &Partition) -> bool {
         if ground_truth::with(|it| it.has_eligible_replica(dir)) != Some(false) {
             return false;
         }
@@ -255,15 +256,18 @@ impl Harness {
                         ));
                     }
                 });
-            last
+            last.map(|(epoch, offsets)| (epoch, offsets, *id))
         };
         let tails = Vec::from_iter(partition.replicas.iter().filter_map(last_epoch));
-        tails.iter().any(|(epoch, offsets)| {
-            let holders = tails
+        let is_restored =
+            |id| ground_truth::with(|it| it.is_mishandled_member(dir, id)) == Some(true);
+        tails.iter().any(|(epoch, offsets, _)| {
+            let mut holders = tails
                 .iter()
                 .filter(|it| it.0 < *epoch && it.1.end > offsets.start);
             epoch + 1 < partition.leader_epoch
-                && holders.count() > usize::from(partition.replicas.len() > 2)
+                && (holders.clone().count() > usize::from(partition.replicas.len() > 2)
+                    || holders.any(|it| is_restored(it.2)))
         })
     }
 

@@ -308,3 +308,11 @@ fn retention_of_a_tiered_log_is_checked_after_its_uploads() {
     let (status, text) = dir.sim(&["run", &dir.file("late.toml", scenario)]);
     assert_eq!(status, Some(0), "{text}");
 }
+
+#[test]
+fn election_after_an_undecidable_recovery_loses_nothing() {
+    let dir = TestDir::new("undecidable");
+    let scenario = include_str!("../fixtures/restored-member-diverges.toml");
+    let (status, text) = dir.sim(&["run", &dir.file("restored.toml", scenario)]);
+    assert_eq!(status, Some(0), "{text}");
+}

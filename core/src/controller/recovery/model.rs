@@ -133,6 +133,32 @@ impl Cluster {
     }
 }
 
+/// Two histories have the same metadata and leave the same logs, but commit different records.
+/// Each possible leader would lose a record in one of them.
+#[test]
+fn diverging_tail_of_a_restored_isr_member_allows_no_election() {
+    // Node 0 appends in epoch 0. Node 1 appends at that offset in epoch 1, and node 2 copies it.
+    let diverge = [(0, 0), (5, 1), (0, 1), (2, 2)];
+    let rejoin = [(6, 2), (3, 0), (8, 0), (6, 0)];
+    let outcome = |commit: [(u8, usize); 3], restored: usize| {
+        let mut cluster = Cluster::default();
+        for (step, id) in diverge {
+            cluster.step(step, id, 2);
+        }
+        let backup = cluster.disks[restored].clone();
+        for (step, id) in commit.into_iter().chain(rejoin) {
+            cluster.step(step, id, 2);
+        }
+        cluster.disks[restored] = backup;
+        assert_eq!(cluster.winner(&cluster.disks, 2, 2), None);
+        cluster
+    };
+    let first = outcome([(6, 0), (2, 2), (9, 0)], 2);
+    let second = outcome([(2, 0), (9, 0), (6, 0)], 0);
+    assert_eq!((first.disks, first.left), (second.disks, second.left));
+    assert_eq!((first.committed, second.committed), (vec![0], vec![1]));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(20_000))]
 
