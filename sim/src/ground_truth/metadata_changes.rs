@@ -88,6 +88,7 @@ impl GroundTruth {
     ) {
         self.changed_partitions.insert(key);
         self.note_election(image, key, now);
+        self.note_caught_up_followers(key, now);
         let policy = image
             .topic_configs(topic_of(&dir))
             .get("cleanup.policy")

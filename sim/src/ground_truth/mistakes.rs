@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use ottla_core::metadata::{MetadataImage, PartitionImage};
 use ottla_io::Clock;
+use ottla_wire::Uuid;
 
 use super::GroundTruth;
 use crate::{comparisons, disk::DiskDevice, event::NodeId};
@@ -100,7 +101,19 @@ impl GroundTruth {
         })
     }
 
-    /// Whether an operator changed this replica's disk while it was in the ISR or the ELR.
+    /// A follower that its leader adds to the ISR has the leader's log, whatever its disk held.
+    pub(super) fn note_caught_up_followers(&mut self, key: (Uuid, i32), now: &PartitionImage) {
+        let Some((dir, before)) = self.partitions.get(&key) else {
+            return;
+        };
+        let has_joined =
+            |id: &i32| *id != now.leader && now.isr.contains(id) && !before.isr.contains(id);
+        self.mishandled_members
+            .retain(|(name, id)| name != dir || !has_joined(id));
+    }
+
+    /// Whether an operator changed this replica's disk while it was in the ISR or the ELR, and it
+    /// has not caught up since.
     pub(crate) fn is_mishandled_member(&self, dir: &str, id: i32) -> bool {
         self.mishandled_members.contains(&(dir.to_owned(), id))
     }
