@@ -124,7 +124,7 @@ impl<I: Io> Publisher<I> {
         image: &RwLock<MetadataImage>,
     ) -> Option<PartitionUpdate> {
         let image = image.read().unwrap_or_else(PoisonError::into_inner);
-        self.storage.check_lost_disks(&self.reconciler(&image));
+        self.check_missing(&image);
         let offline = self.storage.offline_replicas().into_iter();
         let mut stored: BTreeMap<_, _> =
             offline.map(|name| (name, StoredReplica::Offline)).collect();
@@ -135,6 +135,18 @@ impl<I: Io> Publisher<I> {
             );
         }
         self.execute(io, &image, self.reconciler(&image).plan_startup(&stored))
+    }
+
+    /// Corrects the set of missing replicas with the metadata. Returns those on lost disks.
+    pub(super) fn check_missing(&self, image: &MetadataImage) -> Vec<TopicPartition> {
+        self.storage.check_deleted(&|name| {
+            let topic = image.topic(&name.topic)?;
+            let partition = topic.partition(name.partition)?;
+            partition
+                .has_replica(self.settings.node_id)
+                .then_some(topic.id)
+        });
+        self.storage.check_lost_disks(&self.reconciler(image))
     }
 
     pub(super) fn reconciler<'a>(&'a self, image: &'a MetadataImage) -> Reconciler<'a> {

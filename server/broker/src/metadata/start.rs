@@ -380,7 +380,7 @@ async fn register<I: Io>(
     }
     let mut registration = Box::new(driver.metadata.status.registration.clone());
     let reconciler = driver.publisher.reconciler(driver.controller.image());
-    let lost = driver.publisher.storage.check_lost_disks(&reconciler);
+    let lost = driver.publisher.check_missing(driver.controller.image());
     registration.log_dirs = reconciler.directories_to_register(&registration.log_dirs, &lost);
     driver.call(Request::RegisterBroker(registration)).await??;
     let broker_id = settings.node_id;

@@ -583,3 +583,26 @@ fn directory_written_by_apache_kafka_loads_unchanged() {
         }
     });
 }
+
+#[test]
+fn topic_recreated_while_checkpoints_fail_has_a_leader_after_a_restart() {
+    run(|io, dir| async move {
+        let config = config(&dir, &[]);
+        let node = start(&io, &config).await;
+        assert_eq!(node.create("orders", 1, &[]).await, 0);
+        node.stop().await;
+        let node = start(&io, &config).await;
+        let obstacle = dir.join("data/ottla-topics.tmp");
+        io.disk().create_dir_all(&obstacle).await.unwrap();
+        assert_eq!(node.delete("orders").await, 0);
+        assert_eq!(node.create("orders", 1, &[]).await, 0);
+        assert!(!node.hosts("orders", 0));
+        node.stop().await;
+        io.disk().remove_dir_all(&obstacle).await.unwrap();
+        let node = start(&io, &config).await;
+        let topic = node.metadata.cache.image().topic("orders").unwrap().clone();
+        assert_eq!(topic.partitions[&0].leader, 1);
+        assert!(node.hosts("orders", 0));
+        node.stop().await;
+    });
+}

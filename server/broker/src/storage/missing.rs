@@ -305,6 +305,15 @@ impl<I: Io> Storage<I> {
             .unwrap_or_default()
     }
 
+    /// Forgets the missing replicas of deleted topics whose name now has another `topic_id`.
+    pub(crate) fn check_deleted(&self, topic_id: &dyn Fn(&TopicPartition) -> Option<Uuid>) {
+        for name in self.missing_replicas() {
+            if let Some(topic_id) = topic_id(&name) {
+                self.shared.check_deleted(&name, topic_id);
+            }
+        }
+    }
+
     /// Marks the [`Reconciler::replicas_on_lost_disks`] as missing, and returns them.
     pub(crate) fn check_lost_disks(&self, reconciler: &Reconciler<'_>) -> Vec<TopicPartition> {
         let directories = Vec::from_iter(self.shared.directories.iter().map(|it| it.id));

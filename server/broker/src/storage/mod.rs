@@ -12,6 +12,7 @@
 
 mod checkpoints;
 mod cleaner;
+mod deleted_dirs;
 mod directory;
 mod displaced;
 mod driver;
@@ -388,7 +389,16 @@ impl<I: Io> Storage<I> {
         let Some(hosted) = hosted else {
             return Ok(!duplicates.is_empty());
         };
-        self.shared.rename_as_stray(&hosted.location().dir).await?;
+        let location = hosted.location();
+        // A listed partition without a directory would keep a later topic of its name offline.
+        let mut directories = self.shared.directories.iter();
+        let own = directories.find(|it| location.dir.parent() == Some(&it.path));
+        if !location.is_metadata && own.is_some_and(|it| it.stale().contains(name)) {
+            return Err(io::Error::other(
+                "the checkpoints cannot be written; the next start will try again",
+            ));
+        }
+        self.shared.rename_as_stray(&location.dir).await?;
         Ok(true)
     }
 

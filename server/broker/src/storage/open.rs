@@ -265,13 +265,23 @@ impl<I: Io> Shared<I> {
         self.background().push(self.io.spawn("log-cleaner", task));
     }
 
+    /// Notes the checkpoint entries of partitions that are not in that log directory.
+    fn find_stale(&self, checkpoints: &[Checkpoints], found: &BTreeMap<TopicPartition, usize>) {
+        for (index, directory) in self.directories.iter().enumerate() {
+            let unopened = directory.unopened();
+            let is_here = |name: &_| found.get(name) == Some(&index) || unopened.contains_key(name);
+            let gone = checkpoints[index].names().filter(|name| !is_here(name));
+            directory.stale().extend(gone);
+        }
+    }
+
     /// Finds the partition directories, and the copies from interrupted moves.
     async fn scan_directories(
         &self,
         checkpoints: &[Checkpoints],
     ) -> Result<(Vec<FoundPartition>, Vec<FoundCopy>), OpenError> {
         let mut found: BTreeMap<TopicPartition, usize> = BTreeMap::new();
-        let (mut copies, mut deleted) = (Vec::new(), BTreeSet::new());
+        let (mut copies, mut deleted, mut deleted_dirs) = (Vec::new(), BTreeSet::new(), Vec::new());
         for (index, directory) in self.directories.iter().enumerate() {
             let failed = |source| OpenError::Io {
                 path: directory.path.clone(),
@@ -289,8 +299,7 @@ impl<I: Io> Shared<I> {
                     DirKind::Other => self.missing.note_if_stray(&directory.path, &entry.name),
                     DirKind::Deleted => {
                         deleted.extend(partition_dirs::owner_of_deleted(&entry.name));
-                        let dir = directory.path.join(&entry.name);
-                        self.remove_after(Duration::ZERO, dir);
+                        deleted_dirs.push(directory.path.join(&entry.name));
                     }
                     DirKind::Future(name) => {
                         copies.push(FoundCopy {
@@ -320,11 +329,10 @@ impl<I: Io> Shared<I> {
         }
         let seen = found.keys().chain(copies.iter().map(|it| &it.name));
         self.find_missing(checkpoints, &seen.cloned().collect(), &deleted);
-        for (index, directory) in self.directories.iter().enumerate() {
-            let unopened = directory.unopened();
-            let is_here = |name: &_| found.get(name) == Some(&index) || unopened.contains_key(name);
-            let gone = checkpoints[index].names().filter(|name| !is_here(name));
-            directory.stale().extend(gone);
+        self.find_stale(checkpoints, &found);
+        // Whether a directory can be removed depends on the missing and stale entries.
+        for dir in deleted_dirs {
+            self.remove_after(Duration::ZERO, dir);
         }
         let found = found
             .into_iter()

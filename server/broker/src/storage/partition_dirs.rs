@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use futures_util::FutureExt;
 use ottla_core::{
     journal::recovery::was_used,
     log::{FileName, Listed, Log, checkpoint, placement, summary::Owner},
@@ -20,7 +19,6 @@ use super::{
     CreateError, Shared, Uuid,
     checkpoints::CheckpointFiles,
     directory, effect_executor,
-    files::RemovalLock,
     hosted_partition::{HostedPartition, StoredTopicId},
 };
 
@@ -284,21 +282,6 @@ impl<I: Io> Shared<I> {
         Ok(())
     }
 
-    /// Removes a renamed directory after `delay`, in the background because it may be large.
-    pub(super) fn remove_after(&self, delay: Duration, dir: PathBuf) {
-        let (io, removal_lock) = (self.io.clone(), self.files.removal_lock());
-        self.io.spawn_detached(
-            "delete-partition",
-            async move {
-                io.sleep(delay).await;
-                remove(&io, &removal_lock, &dir).await;
-            }
-            .boxed(),
-        );
-    }
-}
-
-impl<I: Io> Shared<I> {
     /// Durably renames a directory to `-stray`, which frees its name and keeps its data.
     pub(super) async fn rename_as_stray(&self, dir: &Path) -> io::Result<()> {
         let renamed = self.rename(dir, STRAY).await?;
@@ -324,17 +307,6 @@ impl<I: Io> Shared<I> {
         self.io.disk().rename(dir, &to).await?;
         self.io.disk().sync_dir(root).await?;
         Ok(to)
-    }
-}
-
-/// Removes a renamed directory under the removal lock. The next start removes any remains.
-pub(super) async fn remove<I: Io>(io: &I, removal_lock: &RemovalLock, dir: &Path) {
-    let _guard = removal_lock.lock().await;
-    match io.disk().remove_dir_all(dir).await {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::warn!(dir = %dir.display(), %error, "failed to remove the directory of a deleted partition");
-        }
-        _ => {}
     }
 }
 

@@ -16,6 +16,7 @@ use ottla_wire::{
 
 use super::*;
 
+mod deletion;
 mod derived;
 mod faults;
 mod identity;
@@ -349,7 +350,7 @@ fn deleted_directories_are_removed_one_at_a_time() {
                 (io.clone(), Arc::clone(&removal_lock), deleted_dir.clone());
             // On a disk task, I/O calls complete synchronously.
             let removing = io.spawn_disk_task("remove", async move {
-                let removed = partition_dirs::remove(&task_io, &lock, &path).now_or_never();
+                let removed = deleted_dirs::remove(&task_io, &lock, &path).now_or_never();
                 removed.is_some()
             });
             assert_eq!(removing.await, Ok(is_unlocked));
