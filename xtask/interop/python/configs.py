@@ -365,6 +365,28 @@ def store_unusual_spellings(ottla: Broker) -> dict[Resource, dict[str, Entry]]:
     return ottla.describe({resource: [key for key, _, _ in changes] for resource, changes in steps.items()})
 
 
+def kafka_errors(log: str) -> list[str]:
+    """The errors in Kafka's log, with their stack traces, except two that only report a slow machine.
+
+    A node retries the requests that reach its controller while that still replays the log."""
+    timing = re.compile(
+        r" ERROR (\[ControllerApis .* Unexpected error handling request .*\n.*NotControllerException: "
+        r"|\[QuorumController id=1\] Exceptionally slow controller event )")
+    entries = re.split(r"^(?=\[\d{4}-)", log, flags=re.MULTILINE)
+    return [entry for entry in entries if " ERROR " in entry and not timing.search(entry)]
+
+
+def only_timing_errors_of_kafka_are_ignored() -> None:
+    request = "ERROR [ControllerApis nodeId=1] Unexpected error handling request RequestHeader(apiKey=CONTROLLER_REGISTRATION)\n"
+    entries = [f"[2027-01-03 02:37:04,485] {text}\n" for text in [
+        request + "CompletionException: NotControllerException: The active controller appears to be node 1.\n\tat a.B",
+        request + "CompletionException: UnsupportedVersionException\n\tat a.B",
+        "ERROR [QuorumController id=1] Exceptionally slow controller event handleCommit[baseOffset=0] took 2474 ms.",
+        "ERROR Cluster default configs could not be applied\nConfigException: Invalid value Lz4",
+    ]]
+    assert kafka_errors("".join(entries)) == entries[1::2]
+
+
 def free_ports() -> int:
     """The first of four free ports in a row, below the range for outgoing connections."""
     for first in range(12000 + os.getpid() % 1000 * 4, 20000, 4):
@@ -398,7 +420,7 @@ def connect(port: int) -> Broker:
 CHECKS = [
     topic_keys_in_create_topics, topic_keys_in_incremental_alter_configs, topic_keys_in_alter_configs, group_and_client_metrics_keys,
     dynamic_broker_keys, static_unknown_and_listener_keys, append_and_subtract, rules_between_keys, described_broker_values,
-    every_listed_difference_still_exists,
+    every_listed_difference_still_exists, only_timing_errors_of_kafka_are_ignored,
 ]
 # Kafka, then Ottla.
 BROKERS: list[Broker] = []
@@ -426,7 +448,7 @@ def main(binary: str, folder: pathlib.Path) -> bool:
         with running_kafka(folder / "ottla", port + 2):
             loaded = connect(port + 2).describe({resource: list(entries) for resource, entries in described.items()})
         assert loaded == described, f"Kafka {loaded}, Ottla {described}"
-        errors = [line for line in (folder / "ottla/broker.out").read_text().splitlines() if " ERROR " in line]
+        errors = kafka_errors((folder / "ottla/broker.out").read_text())
         assert not errors, errors[:3]
 
     with running_kafka(folder / "kafka", port):
