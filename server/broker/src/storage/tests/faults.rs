@@ -286,7 +286,9 @@ fn log_start_offset_survives_a_temporary_duplicate_partition_directory() {
         for (is_killed, is_marked) in [(false, true), (true, true), (false, false)] {
             let storage = open().await;
             assert!(storage.get(&name()).is_none());
-            if !is_killed {
+            if is_killed {
+                abandon(&io, storage).await;
+            } else {
                 storage.shutdown().await;
                 // After the kill, the log has not been recovered.
                 let marker = paths[own].join(".kafka_cleanshutdown");
