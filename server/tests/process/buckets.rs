@@ -340,6 +340,38 @@ fn take_over_rejects_a_store_that_this_cluster_was_the_first_to_claim() {
 }
 
 #[test]
+fn take_over_rejects_a_cluster_without_a_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Process::start(&dir.path().join("data"), broker::free_port(), &[]);
+    for terms in ["", " --accept-loss", " --keep-store", " --skip-untiered"] {
+        let line = format!("tiered take-over --yes{terms}");
+        let refused = tool(&node, &line).output().unwrap();
+        let message = String::from_utf8_lossy(&refused.stderr);
+        assert!(
+            !refused.status.success() && message.contains("no broker of this cluster has"),
+            "{refused:?}"
+        );
+    }
+}
+
+#[test]
+fn consume_points_to_doctor_if_the_store_is_unreadable() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(with_remote_record(dir.path()).terminate().success());
+    let store = dir.path().join("data-remote");
+    fs::remove_dir_all(&store).unwrap();
+    fs::write(&store, "not a folder").unwrap();
+    let node = Process::start(&dir.path().join("data"), broker::free_port(), &[ENABLED]);
+    until("the hint", || {
+        let line = "consume t -o 0 -n 1 -X default.api.timeout.ms=1000";
+        let failed = tool(&node, line).output().unwrap();
+        let message = String::from_utf8_lossy(&failed.stderr);
+        assert!(!failed.status.success(), "{failed:?}");
+        message.contains("t-0: KAFKA_STORAGE_ERROR") && message.contains(" doctor` checks")
+    });
+}
+
+#[test]
 fn consume_warns_once_of_a_missing_object_and_continues_when_it_returns() {
     let dir = tempfile::tempdir().unwrap();
     let node = with_remote_record(dir.path());

@@ -25,6 +25,7 @@ mod config_file;
 mod console;
 mod dev;
 mod directories;
+mod doctor;
 mod dynamic_configs;
 mod first_election;
 mod forwarding;

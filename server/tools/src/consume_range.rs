@@ -83,7 +83,10 @@ fn parse_start(text: &str) -> Result<Start, String> {
 }
 
 pub(super) fn failure(error: ConsumerError) -> Failure {
-    Failure::new(error.to_string())
+    match error {
+        ConsumerError::Partition { partition, error } => tool::in_partition(&partition, error),
+        other => Failure::new(other.to_string()),
+    }
 }
 
 impl RangeArgs {
@@ -157,7 +160,7 @@ async fn offsets(consumer: &Consumer<RealIo>, spec: OffsetSpec) -> Result<Offset
     let found = consumer.list_offsets(&specs.collect()).await.into_iter();
     let found = found.map(|(partition, found)| match found {
         Ok(found) => Ok((partition, found.offset)),
-        Err(error) => Err(Failure::new(format!("{partition}: {error}"))),
+        Err(error) => Err(tool::in_partition(&partition, error)),
     });
     found.collect()
 }

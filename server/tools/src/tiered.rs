@@ -145,22 +145,30 @@ async fn check_store(
     result
 }
 
-/// Fails if the URL may be mistyped.
+/// Fails if the URL may be mistyped, or if no broker has a store.
 async fn check_history(admin: &Admin<RealIo>, terms: &str, own_store: bool) -> Result<(), Failure> {
-    let report = check_store(admin, &[]).await.unwrap_or_else(|why| {
-        tool::note(&format!("The take-over will wait for the store: {why}"));
-        None
-    });
-    match report.map(|it| it.history) {
-        Some(check::History::Other) if terms != ledger::KEEP_STORE => {
+    let history = match check_store(admin, &[]).await {
+        Ok(Some(report)) => report.history,
+        // The request would stay in the metadata, and apply to a store that is configured later.
+        Ok(None) => {
+            let hint = "check --bootstrap-server, and that the brokers have remote.log.storage.system.enable=true";
+            return Err(Failure::new("no broker of this cluster has an object store").hint(hint));
+        }
+        Err(why) => {
+            tool::note(&format!("The take-over will wait for the store: {why}"));
+            return Ok(());
+        }
+    };
+    match history {
+        check::History::Other if terms != ledger::KEEP_STORE => {
             Err(Failure::new(Stop::OtherStore.to_string()))
         }
         _ if terms == ledger::ACCEPT_LOSS => Ok(()),
-        Some(check::History::Empty) => {
+        check::History::Empty => {
             let hint = "check ottla.remote.storage.url; if nothing was tiered, or the store is lost, pass --accept-loss";
             Err(Failure::new("the store has nothing of this cluster").hint(hint))
         }
-        Some(check::History::Own) if !own_store => {
+        check::History::Own if !own_store => {
             let hint = "after a restore, set ottla.remote.storage.url to the original's and restart the brokers; if it is right, pass --own-store";
             Err(Failure::new("no other copy of this cluster has claimed the store").hint(hint))
         }

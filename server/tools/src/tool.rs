@@ -12,7 +12,7 @@ use std::{
 };
 
 use ottla_client::{
-    BrokerError, ConnectError, ErrorCode, RequestError,
+    BrokerError, ConnectError, ErrorCode, PartitionError, RequestError, TopicPartition,
     admin::AdminError,
     security::SecurityError,
     text::{escape, needs_escape},
@@ -55,6 +55,10 @@ impl Failure {
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
+    }
+
+    pub(crate) fn remedy(&self) -> Option<&str> {
+        self.hint.as_deref()
     }
 }
 
@@ -103,6 +107,9 @@ impl From<BrokerError> for Failure {
                 .hint("`ottla topic list` shows the topics; `ottla topic create` creates one"),
             ErrorCode::NonEmptyGroup => failure.hint("stop the group's members first"),
             ErrorCode::GroupIdNotFound => failure.hint("`ottla group list` shows the groups"),
+            ErrorCode::KafkaStorageError => {
+                failure.hint("`ottla doctor` checks the brokers' disks and object stores")
+            }
             _ => failure,
         }
     }
@@ -224,6 +231,17 @@ pub fn named(resource: &str, error: AdminError) -> Failure {
         }
         other => other.into(),
     }
+}
+
+/// A failure that names the partition, with the hint for its cause.
+pub(crate) fn in_partition(partition: &TopicPartition, error: PartitionError) -> Failure {
+    let message = format!("{partition}: {error}");
+    let cause = match error {
+        PartitionError::Broker(error) => error.into(),
+        PartitionError::Request(error) => error.into(),
+        PartitionError::NoLeader => Failure::new("").hint("`ottla cluster health` shows why"),
+    };
+    Failure { message, ..cause }
 }
 
 pub fn confirm(yes: bool) -> Result<(), Failure> {

@@ -30,13 +30,16 @@ pub(super) async fn check(
     let health = match health::check(io, &admin).await {
         Ok(health) => health,
         Err(failure) => {
-            let remedy =
-                "start the cluster or name it with -b; --config FILE checks a stopped node";
+            let first = failure.remedy().unwrap_or("start the cluster");
+            let remedy = format!(
+                "{first}; -b names another cluster, and --config FILE checks a stopped node"
+            );
             findings.error("cluster", failure.message(), remedy);
             return Ok(());
         }
     };
     check_nodes(&health, &session.bootstrap, findings);
+    check_problems(&health, findings);
     if let Some(quorum) = &health.quorum {
         settings::check_voters(quorum.voters.len(), findings);
         check_clock(io, &admin, findings).await;
@@ -113,6 +116,12 @@ fn check_nodes(health: &Health, bootstrap: &str, findings: &mut Findings) {
         "listeners",
         "every live broker responds at its advertised address",
     );
+}
+
+fn check_problems(health: &Health, findings: &mut Findings) {
+    // Without a quorum leader, the controllers' states are unknown.
+    let may_lack_nodes =
+        health.quorum.is_none() || health.nodes.iter().any(|it| it.state == State::Down);
     for problem in &health.problems {
         let remedy = match problem.starts_with("node ") {
             true if health
@@ -123,7 +132,10 @@ fn check_nodes(health: &Health, bootstrap: &str, findings: &mut Findings) {
                 continue;
             }
             true => "read the node's log",
-            false => "start the nodes that are down; `ottla cluster health` has the details",
+            false if may_lack_nodes => {
+                "start the nodes that are down; `ottla cluster health` has the details"
+            }
+            false => "read the logs of the replicas that `ottla cluster health` lists",
         };
         findings.error("cluster", problem, remedy);
     }
