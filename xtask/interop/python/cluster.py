@@ -207,10 +207,10 @@ def a_move_at_a_limited_rate_is_cancelled_and_begun_again():
                       for kind, name in (("brokers", 1), ("topics", "heavy"))]
     with written(proposed) as plan:
         at = ["--reassignment-json-file", plan.name]
-        expect("Successfully started partition reassignment for heavy-0", reassign(*at, "--execute", "--throttle", 400_000))
+        expect("Successfully started partition reassignment for heavy-0", reassign(*at, "--execute", "--throttle", 20_000))
         expect(r"heavy-0: replicas: \S+ adding: 3\. removing: 1\.", reassign("--list"))
         expect("heavy-0 is still in progress", reassign(*at, "--verify"))
-        for pattern, told in zip((r"leader\.replication\.throttled\.rate=400000", r"follower\.replication\.throttled\.replicas=0:3"), limits()):
+        for pattern, told in zip((r"leader\.replication\.throttled\.rate=20000", r"follower\.replication\.throttled\.replicas=0:3"), limits()):
             expect(pattern, told)
         expect("Successfully cancelled partition reassignment for: heavy-0", reassign(*at, "--cancel"))
         until(r"Replicas: (1,2|2,1)\s", lambda: kafka("topics", *SERVER, "--describe", "--topic", "heavy"))
