@@ -42,7 +42,7 @@ fn offline_partition_on_a_running_node_is_not_blamed_on_a_stopped_one() {
 }
 
 #[test]
-fn client_without_credentials_is_told_of_the_sasl_listener() {
+fn remedy_for_missing_credentials_names_the_sasl_listener() {
     let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
     let listeners = format!("listeners=SASL_PLAINTEXT://127.0.0.1:{port}");
     let settings = [&listeners, "sasl.enabled.mechanisms=SCRAM-SHA-256"];
