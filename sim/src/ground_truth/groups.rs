@@ -24,7 +24,7 @@ pub(crate) const INVARIANTS: [(&str, &str); 4] = [
     ),
     (
         UNASSIGNED_TASK,
-        "After the faults end, every partition and task of a consumer or streams group gets one owner.",
+        "After the faults end, every partition and task of a consumer or streams group gets one owner, which can commit.",
     ),
     (
         WRONG_DELIVERY,
@@ -90,8 +90,8 @@ pub(crate) struct GroupLedger {
     sequence: u64,
     holders: BTreeMap<String, BTreeSet<Holder>>,
     overlaps: Vec<Overlap>,
-    /// The holders that the coordinator has accepted since [`GroupLedger::drain`].
-    confirmed: BTreeSet<Holder>,
+    /// The holders that have committed offsets since [`GroupLedger::drain`].
+    committed: BTreeSet<Holder>,
     produced: BTreeSet<RecordId>,
     deliveries: BTreeMap<RecordId, Delivery>,
     /// Set when the faults have ended. Clients then stop producing and restarting.
@@ -108,7 +108,7 @@ impl GroupLedger {
     /// From now on the groups must complete their work.
     pub(crate) fn drain(&mut self) {
         self.is_draining = true;
-        self.confirmed.clear();
+        self.committed.clear();
     }
 
     pub(crate) fn on_assigned(&mut self, holder: &Holder, task: &str) {
@@ -154,7 +154,6 @@ impl GroupLedger {
     /// The coordinator has accepted the holder as a member, in a request that was sent at `sent`.
     pub(crate) fn on_confirmed(&mut self, holder: &Holder, sent: u64) -> Option<Finding> {
         comparisons::count(SHARED_ASSIGNMENT);
-        self.confirmed.insert(holder.clone());
         let earlier = self.overlaps.iter_mut().filter(|it| it.since < sent);
         let mut proven = earlier.filter_map(|it| {
             (it.unconfirmed.remove(holder) && it.unconfirmed.is_empty()).then_some(&it.detail)
@@ -162,6 +161,12 @@ impl GroupLedger {
         proven
             .next()
             .map(|detail| (SHARED_ASSIGNMENT, detail.clone()))
+    }
+
+    /// The same for an offset commit.
+    pub(crate) fn on_committed(&mut self, holder: &Holder, sent: u64) -> Option<Finding> {
+        self.committed.insert(holder.clone());
+        self.on_confirmed(holder, sent)
     }
 
     pub(crate) fn on_produced(&mut self, record: RecordId) {
@@ -251,10 +256,10 @@ impl GroupLedger {
             ));
         }
         let mut owners = tasks.iter().flat_map(|task| &self.holders[task]);
-        if let Some((node, _)) = owners.find(|it| !self.confirmed.contains(it)) {
+        if let Some((node, _)) = owners.find(|it| !self.committed.contains(it)) {
             return Some((
                 UNASSIGNED_TASK,
-                format!("the coordinator accepts no commit or heartbeat of {node}"),
+                format!("the coordinator accepts no commit of {node}"),
             ));
         }
         comparisons::add(UNDELIVERED_RECORD, self.produced.len());

@@ -8,7 +8,9 @@ use ottla_io::Clock as _;
 use ottla_wire::{
     ErrorCode, Str,
     messages::{
-        StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse,
+        OffsetCommitRequest, OffsetCommitResponse, StreamsGroupHeartbeatRequest,
+        StreamsGroupHeartbeatResponse,
+        offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
         streams_group_heartbeat_request::{Subtopology, TaskIds, TopicInfo, Topology},
     },
 };
@@ -16,6 +18,7 @@ use tokio::sync::watch;
 
 use super::{GroupClient, ledger, until_stopped};
 use crate::{
+    ground_truth,
     random::SimRandom,
     settings::{QUEUE, QUEUE_PARTITIONS},
     workload::coordinator::CoordinatorClient,
@@ -101,6 +104,9 @@ impl Thread {
             while io.now().monotonic < until || ledger(|it| it.is_draining) {
                 self.heartbeat(&id).await;
                 io.sleep(self.random.micros(100_000..=400_000)).await;
+                if self.random.chance(1, 2) {
+                    self.commit(&id).await;
+                }
             }
             self.abandon(-1);
             self.heartbeat(&id).await;
@@ -160,6 +166,47 @@ impl Thread {
             | ErrorCode::GroupIdNotFound => self.abandon(0),
             _ => {}
         }
+    }
+
+    /// Commits the source partitions of the active tasks. The member's epoch may be outdated.
+    async fn commit(&mut self, member_id: &Str) -> Option<()> {
+        let active = self.owned.iter().filter(|task| task.0);
+        let topics = active.map(|(_, subtopology, index)| {
+            let name = match subtopology.as_str() {
+                "0" => QUEUE.to_owned(),
+                _ => format!("{GROUP}-repartition"),
+            };
+            Some(OffsetCommitRequestTopic {
+                topic_id: ground_truth::with(|it| it.topic_id(&name))??,
+                name: name.into(),
+                partitions: vec![OffsetCommitRequestPartition {
+                    partition_index: *index,
+                    ..Default::default()
+                }],
+                ..Default::default()
+            })
+        });
+        let request = OffsetCommitRequest {
+            group_id: GROUP.into(),
+            member_id: member_id.clone(),
+            generation_id_or_member_epoch: self.epoch,
+            topics: topics
+                .collect::<Option<Vec<_>>>()
+                .filter(|it| !it.is_empty())?,
+            ..Default::default()
+        };
+        let first_error = |response: &OffsetCommitResponse| {
+            let partitions = response.topics.iter().flat_map(|it| &it.partitions);
+            partitions
+                .map(|it| it.error_code)
+                .find(|it| *it != 0)
+                .unwrap_or(0)
+        };
+        let sent = ledger(|it| it.next_sequence());
+        if first_error(&self.coordinator.call(request, first_error).await?) == 0 {
+            self.own.check(|it| it.on_committed(&self.own.holder, sent));
+        }
+        Some(())
     }
 
     /// Takes new tasks at once. A revocation sometimes waits for the next response.

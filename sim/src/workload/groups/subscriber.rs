@@ -121,7 +121,7 @@ async fn consume(own: &GroupClient, consumer: &mut Consumer<SimIo>, random: &mut
                 .collect();
             let sent = ledger(|it| it.next_sequence());
             if !offsets.is_empty() && consumer.commit_offsets(offsets).await.is_ok() {
-                own.check(|it| it.on_confirmed(&own.holder, sent));
+                own.check(|it| it.on_committed(&own.holder, sent));
             }
             io.sleep(random.micros(50_000..=250_000)).await;
         }
