@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ottla_core::metadata::features::TRANSACTION_VERSION;
 
 use super::harness::Harness;
 use crate::{
@@ -27,16 +26,13 @@ impl Harness {
                 partition,
             })
         });
-        let levels = scenario.cluster.levels().unwrap_or_default();
         TransactionPlan {
             client: ModelClient {
                 partitions: partitions.collect(),
                 ..client
             },
             transactional_id: node_name.to_owned(),
-            has_version_2: levels
-                .iter()
-                .any(|(name, level)| name == TRANSACTION_VERSION && level >= 2),
+            levels: scenario.cluster.levels().unwrap_or_default(),
             is_fault_free: self.is_undisturbed(),
         }
     }

@@ -11,7 +11,6 @@ use ottla_client::{
 };
 use ottla_core::metadata::features::FINALIZED;
 use ottla_io::Clock as _;
-use ottla_wire::messages::ApiVersionsRequest;
 use tokio::sync::watch;
 
 use super::{consumer, model_reader::ModelClient, raw::RawClient};
@@ -73,18 +72,8 @@ async fn raise_min_isr(
 
 /// Raises one feature that is below its latest level.
 async fn upgrade(raw: &mut RawClient, random: &mut SimRandom) -> Option<()> {
-    let request = ApiVersionsRequest {
-        client_software_name: "operator".into(),
-        client_software_version: "1".into(),
-        ..Default::default()
-    };
-    let finalized = raw.call(&request, 3).await.ok()?.finalized_features;
-    let level = |name: &str| {
-        finalized
-            .iter()
-            .find(|it| &*it.name == name)
-            .map_or(0, |it| it.max_version_level)
-    };
+    let finalized = raw.feature_levels().await.ok()?;
+    let level = |name: &str| finalized.get(name).copied().unwrap_or(0);
     let outdated = Vec::from_iter(
         FINALIZED
             .iter()

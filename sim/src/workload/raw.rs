@@ -319,6 +319,20 @@ impl RawClient {
         check(self.call(&request, 0).await?.error_code)
     }
 
+    /// The finalized level of each feature that is enabled, as far as the broker knows.
+    pub(super) async fn feature_levels(&mut self) -> Result<BTreeMap<String, i16>, RawError> {
+        let request = ApiVersionsRequest {
+            client_software_name: "simulator".into(),
+            client_software_version: "1".into(),
+            ..Default::default()
+        };
+        let finalized = self.call(&request, 3).await?.finalized_features;
+        Ok(finalized
+            .iter()
+            .map(|it| (it.name.to_string(), it.max_version_level))
+            .collect())
+    }
+
     /// Raises a finalized feature level.
     pub(super) async fn upgrade_feature(
         &mut self,

@@ -9,6 +9,7 @@ use ottla_client::{
     consumer::{AutoOffsetReset, Consumer, ConsumerConfig, GroupProtocol},
     producer::{Producer, Record, TransactionError, TransactionalProducer},
 };
+use ottla_core::metadata::features::GROUP_VERSION;
 use ottla_io::Clock as _;
 use tokio::sync::watch;
 
@@ -80,12 +81,12 @@ impl Copier {
                 auto_commit: false,
                 ..ConsumerConfig::default()
             };
-            // Kafka 4.0 introduced both.
-            let protocol = if self.random.chance(1, 2) || !self.plan.has_version_2 {
-                GroupProtocol::Classic
-            } else {
-                GroupProtocol::Consumer(None)
-            };
+            let protocol =
+                if self.random.chance(1, 2) || !self.plan.has_feature(GROUP_VERSION, 1).await {
+                    GroupProtocol::Classic
+                } else {
+                    GroupProtocol::Consumer(None)
+                };
             let mut consumer =
                 Consumer::new(io.clone(), [&bootstrap], config)?.with_group_protocol(protocol);
             consumer.subscribe([INPUT])?;

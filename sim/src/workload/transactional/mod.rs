@@ -8,8 +8,10 @@ pub(crate) mod transactor;
 use std::time::Duration;
 
 use ottla_client::producer::{Producer, Record, TransactionError};
+use ottla_core::metadata::features::Levels;
+use ottla_io::Clock as _;
 
-use super::{model_reader::ModelClient, producer::short_timeouts};
+use super::{model_reader::ModelClient, producer::short_timeouts, raw::RawClient};
 use crate::{
     comparisons,
     ground_truth::{self, Intent},
@@ -31,9 +33,35 @@ pub(crate) struct TransactionPlan {
     pub(crate) client: ModelClient,
     /// The same for all processes of a node.
     pub(crate) transactional_id: String,
-    /// Whether the cluster has `transaction.version` 2.
-    pub(crate) has_version_2: bool,
+    /// The feature levels with which the cluster was formatted.
+    pub(crate) levels: Levels,
     pub(crate) is_fault_free: bool,
+}
+
+impl TransactionPlan {
+    /// Whether a feature has this level by now. As with a real client, the first broker that
+    /// responds decides, and the others may not know of an upgrade yet.
+    async fn has_feature(&self, feature: &str, level: i16) -> bool {
+        if self
+            .levels
+            .iter()
+            .any(|it| it.0 == feature && it.1 >= level)
+        {
+            return true;
+        }
+        for broker in self.client.bootstrap.split(',') {
+            let mut raw = RawClient::new(self.client.io.clone(), broker.to_owned());
+            if let Some(Ok(levels)) = self
+                .client
+                .io
+                .timeout(TIMEOUT / 4, raw.feature_levels())
+                .await
+            {
+                return levels.get(feature).is_some_and(|it| *it >= level);
+            }
+        }
+        false
+    }
 }
 
 pub(super) fn record(name: &str, intent: Intent) {

@@ -5,7 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::{join3, select};
-use ottla_core::{partition::ProducerIdAndEpoch, time::Instant};
+use ottla_core::{
+    metadata::features::TRANSACTION_VERSION, partition::ProducerIdAndEpoch, time::Instant,
+};
 use ottla_io::{Clock as _, Spawn as _};
 use ottla_wire::{ErrorCode, records::BatchBuilder};
 use tokio::sync::watch;
@@ -156,7 +158,8 @@ impl Transactor<'_> {
             self.random.pick(&[0, 0, 0, 1, 2])
         );
         self.sender.id = id.into();
-        self.sender.is_version_2 = self.plan.has_version_2 && self.random.chance(2, 3);
+        self.sender.is_version_2 =
+            self.plan.has_feature(TRANSACTION_VERSION, 2).await && self.random.chance(2, 3);
         self.send(Step::FindCoordinator(0)).await?;
         self.send(Step::FindCoordinator(1)).await?;
         self.send(Step::Init(false)).await?;
