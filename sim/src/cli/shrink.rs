@@ -55,6 +55,12 @@ pub(super) struct Arguments {
     jobs: Option<usize>,
 }
 
+impl Arguments {
+    fn is_timed_out(&self, started: Instant) -> bool {
+        self.time.is_some_and(|limit| started.elapsed() > limit)
+    }
+}
+
 struct ShrinkRun<'a> {
     arguments: &'a Arguments,
     started: Instant,
@@ -68,14 +74,27 @@ struct ShrinkRun<'a> {
 
 pub(super) fn shrink(arguments: &Arguments) -> CommandResult {
     let (started, spec) = (Instant::now(), arguments.source.load()?);
-    let first = run(&spec.scenario, spec.seed);
-    let violation = target(arguments, &spec, &first)?;
-    println!("{}: {}", spec.args, printable(&violation));
     let start = spec.scenario.with_generated_faults(spec.seed);
     let out = arguments
         .out
         .clone()
         .unwrap_or_else(|| format!("shrunk-{}.toml", spec.seed).into());
+    let Some(first) = run(&spec.scenario, spec.seed, || {
+        arguments.is_timed_out(started)
+    }) else {
+        let text = format!(
+            "# Not shrunk: the first run reached the time limit.\n{}",
+            seeded(&start, spec.seed)
+        );
+        fs::write(&out, text).map_err(|error| UsageError::of(out.display(), error))?;
+        println!(
+            "time limit reached during the first run; repeat the command with a longer --time"
+        );
+        println!("{}: {}", size(&start), out.display());
+        return Ok(Status::Passed);
+    };
+    let violation = target(arguments, &spec, &first)?;
+    println!("{}: {}", spec.args, printable(&violation));
     let mut state = out.clone().into_os_string();
     state.push(".verdicts");
     let verdicts = VerdictCache::open(
@@ -136,14 +155,15 @@ fn target(
     }
 }
 
-fn run(scenario: &Scenario, seed: u64) -> Report {
+/// `None` if `stop` has cancelled the run.
+fn run(scenario: &Scenario, seed: u64, stop: impl Fn() -> bool) -> Option<Report> {
     let job = Job {
         cluster: false,
         seed,
         scenario: Some(scenario.to_toml()),
         other_environment: false,
     };
-    job.run(|| false).unwrap_or_default()
+    job.run(stop)
 }
 
 fn seeded(scenario: &Scenario, seed: u64) -> String {
@@ -154,9 +174,7 @@ fn seeded(scenario: &Scenario, seed: u64) -> String {
 
 impl ShrinkRun<'_> {
     fn is_timed_out(&self) -> bool {
-        self.arguments
-            .time
-            .is_some_and(|limit| self.started.elapsed() > limit)
+        self.arguments.is_timed_out(self.started)
     }
 
     /// Shrinks until no smaller candidate fails (true) or the time limit expires (false).
@@ -267,7 +285,7 @@ impl ShrinkRun<'_> {
     fn finish(self, best: &Scenario, finished: bool) -> CommandResult {
         self.progress.end();
         if finished {
-            let report = run(best, best.seed.unwrap_or(1));
+            let report = run(best, best.seed.unwrap_or(1), || false).unwrap_or_default();
             let mut violations = report.violations.iter();
             let violation = violations.find(|violation| violation.invariant == self.invariant);
             let Some(violation) = violation else {
