@@ -24,6 +24,7 @@ pub(crate) enum Skipped {
     UnfiredTrigger,
     NoTarget,
     NoRedundantSegment,
+    LastCache,
 }
 
 impl fmt::Display for Effect {
@@ -37,7 +38,8 @@ impl fmt::Display for Effect {
             Some(Skipped::UnfiredTrigger) => f.write_str("was not triggered"),
             Some(Skipped::NoTarget) => f.write_str("had no target"),
             Some(Skipped::NoRedundantSegment) => f.write_str("had no effect: without expect.damaged, it needs a .log file with two other in-sync copies"),
-None if self.affected.is_empty() => f.write_str("had no effect"),
+            Some(Skipped::LastCache) => f.write_str("had no effect: another broker had lost its page cache, and had not caught up"),
+            None if self.affected.is_empty() => f.write_str("had no effect"),
             None => write!(f, "affected {}", Vec::from_iter(counts).join(", ")),
         }
     }

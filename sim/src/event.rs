@@ -5,6 +5,7 @@
 //! else. All events are retained if a timeline is requested. An event must not depend on wall-clock
 //! time, a pointer or the iteration order of a randomly seeded map.
 
+mod aborts;
 mod annotation;
 mod indexed;
 mod line;
@@ -21,6 +22,12 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
+pub(crate) use self::{
+    aborts::Aborts,
+    quorum_state::{controller_known, election_state},
+    record_log::{RecordLog, StoredRecord, Visibility, headers_digest},
+    stored::batches,
+};
 pub use self::{
     annotation::{Annotation, Persisted, WriteOutcome},
     indexed::{BatchPosition, IndexedSegment},
@@ -28,11 +35,6 @@ pub use self::{
     replica::{Replica, first_divergence},
     stored::{PartitionFiles, StoredBatch},
     work::{Contents, DeliveryGuarantee, RecordId, TopicPartition, WorkloadEvent},
-};
-pub(crate) use self::{
-    quorum_state::{controller_known, election_state},
-    record_log::{RecordLog, StoredRecord, Visibility, headers_digest},
-    stored::batches,
 };
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::event::*;

@@ -56,6 +56,8 @@ pub mod net;
 #[cfg(madsim)]
 pub mod outage;
 #[cfg(madsim)]
+mod phases;
+#[cfg(madsim)]
 mod probes;
 #[cfg(madsim)]
 pub mod process;

@@ -21,6 +21,7 @@ mod last_writes;
 mod liveness;
 mod orphaned_dirs;
 mod replica_files;
+mod retention;
 mod schedule;
 mod tiering;
 mod transactions;
@@ -51,7 +52,9 @@ use crate::{
     event::{EventKind, NodeId, Recorder, Recording, WorkloadEvent},
     ground_truth::check_recordings,
     hash::EventHash,
-    log_capture, outage, probes,
+    log_capture, outage,
+    phases::{self, CpuByPhase, Phase},
+    probes,
     scenario::{Scenario, Span},
     server::Server,
     timeline, watchdog,
@@ -100,6 +103,7 @@ pub(crate) struct Audit {
     pub(crate) effects: Vec<Effect>,
     /// [`Outcome::faults`] without those of the final checks.
     pub(crate) injected: BTreeMap<&'static str, u64>,
+    pub(crate) cpu_ms: CpuByPhase,
 }
 
 /// The details of one event, used to find where two runs of a seed diverge.
@@ -189,6 +193,7 @@ fn run_on_this_thread(
         });
     }));
     watchdog::disarm();
+    phases::begin(Phase::Checkers);
     let transitions = probes::finish();
     let Some(recorder) = recorder else {
         unreachable!("the recorder is created first");
@@ -209,6 +214,7 @@ fn run_on_this_thread(
         comparisons: comparisons::take(),
         effects: effects::take(),
         injected,
+        cpu_ms: phases::take(),
     };
     (outcome, audit)
 }

@@ -7,6 +7,8 @@ use ottla::config::BrokerConfig;
 /// The port of every broker's client listener.
 pub const PORT: u16 = 9092;
 
+pub(crate) const OFFSETS: &str = "__consumer_offsets";
+
 /// The topic that copiers read, the one that they write, and a compacted one.
 pub(crate) const INPUT: &str = "txn-input";
 pub(crate) const OUTPUT: &str = "txn-output";

@@ -9,8 +9,9 @@
 //! * Without a report, every invariant applies. A log that is silently shorter or renumbered shows
 //!   as a lost write, a vanished read or an inconsistent offset.
 //! * A report for one partition exempts its records from the damaged offset on, and its consumers'
-//!   positions from the time of the damage. Clients may then be stuck, because they also use that
-//!   partition. The harness still requires a write to each of the others.
+//!   positions from the time of the damage. The harness still requires a write to each of the
+//!   others, and that the consumers read them to the end.
+//! * A report for a partition of the offsets topic also ends the checks of groups.
 //! * Damage to any other file can affect every partition. A report without a partition then
 //!   exempts all.
 //! * A corrupt record (bytes that no producer wrote, under a valid checksum) is never exempt.
@@ -21,8 +22,11 @@
 
 use std::collections::BTreeMap;
 
-use super::History;
-use crate::event::{TopicPartition, WorkloadEvent};
+use super::{History, unclean::OF_GROUPS};
+use crate::{
+    event::{TopicPartition, WorkloadEvent},
+    settings::OFFSETS,
+};
 
 /// The invariants that are checked even after damage was reported.
 pub(crate) const NEVER_EXEMPT: [&str; 5] = [
@@ -41,6 +45,9 @@ const OF_RECORDS: [&str; 5] = [
     "vanished_read",
     "inconsistent_offset",
 ];
+
+/// These also need a coordinator that can load its groups.
+const OF_MEMBERS: [&str; 2] = ["unconsumed_record", "spurious_rebalance"];
 
 /// The index of the event at which each partition was damaged, and the first damaged offset.
 type Scopes<'a> = BTreeMap<&'a TopicPartition, (usize, i64)>;
@@ -91,9 +98,15 @@ pub(super) fn without_exempt_events<'a>(
     let Some(scopes) = reported(&history.work) else {
         return Some(History::new([]));
     };
+    let first_damage = scopes.values().map(|it| it.0).min()?;
+    let needs_offsets = OF_GROUPS.contains(&invariant) || OF_MEMBERS.contains(&invariant);
+    let of_offsets = scopes
+        .iter()
+        .filter(|it| it.0.name() == OFFSETS && needs_offsets);
+    let end = of_offsets.map(|it| it.1.0).min().unwrap_or(usize::MAX);
     let is_exempt = |index: usize, event: &WorkloadEvent| {
         let Some(&(since, first)) = event.partition().and_then(|it| scopes.get(it)) else {
-            return matches!(event, WorkloadEvent::Stuck(_));
+            return matches!(event, WorkloadEvent::Stuck(_)) && index > first_damage;
         };
         match event {
             _ if !OF_RECORDS.contains(&invariant) => index >= since,
@@ -104,9 +117,9 @@ pub(super) fn without_exempt_events<'a>(
             _ => false,
         }
     };
-    let events = history.work.iter().copied().enumerate();
+    let events = history.work.iter().copied().enumerate().take(end);
     let remaining = events.filter(|(index, it)| !is_exempt(*index, it));
-    (!scopes.is_empty()).then(|| History::new(remaining.map(|it| it.1)))
+    Some(History::new(remaining.map(|it| it.1)))
 }
 
 #[cfg(test)]
@@ -170,6 +183,61 @@ mod tests {
             ),
             ["lost_write"]
         );
+    }
+
+    #[test]
+    fn damaged_offsets_topic_excuses_no_record_and_no_earlier_operation() {
+        let partition = crate::event::TopicPartition {
+            topic: crate::settings::OFFSETS.into(),
+            partition: 0,
+        };
+        let damage = vec![
+            damaged(),
+            WorkloadEvent::DamageLocated {
+                partition: partition.clone(),
+                offset: 0,
+            },
+            WorkloadEvent::ReplicaCut {
+                partition,
+                offset: 0,
+            },
+            WorkloadEvent::LogCut,
+        ];
+        let stuck = || vec![WorkloadEvent::Stuck(String::new())];
+        let before = |events| violated([events, damage.clone()].concat(), log(&[]));
+        assert_eq!(before(vec![acknowledged(0, 0)]), ["lost_write"]);
+        assert_eq!(before(stuck()), ["stuck_operation"]);
+        assert!(violated([damage.clone(), stuck()].concat(), log(&[])).is_empty());
+    }
+
+    #[test]
+    fn finding_names_its_event_in_the_whole_history() {
+        let located = WorkloadEvent::DamageLocated {
+            partition: topic_partition(0),
+            offset: 0,
+        };
+        let mut other = acknowledged(1, 0);
+        if let WorkloadEvent::Acknowledged { partition, .. } = &mut other {
+            *partition = topic_partition(1);
+        }
+        let end = WorkloadEvent::FinalEnd {
+            partition: topic_partition(1),
+            offset: 0,
+        };
+        let work = [
+            acknowledged(0, 0),
+            damaged(),
+            located,
+            reported(Some(0)),
+            other,
+            end,
+        ];
+        let found = check(&History::new(&work));
+        let lost = found
+            .iter()
+            .find(|it| it.invariant == "lost_write")
+            .unwrap();
+        assert_eq!((lost.promised, lost.seen), (Some(4), Some(5)));
     }
 
     #[test]

@@ -343,17 +343,19 @@ pub fn canonical_name(name: &str) -> &str {
 pub fn check(history: &History<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for invariant in &INVARIANTS {
-        let findings = match history.without_exempt_events(invariant.name) {
-            // Drop the indices: they refer to the filtered history, not to the full one.
-            Some(filtered) => (invariant.check)(&filtered)
-                .into_iter()
-                .map(|finding| Finding::new(finding.detail))
-                .collect(),
-            None => (invariant.check)(history),
+        let filtered = history.without_exempt_events(invariant.name);
+        let checked = filtered.as_ref().unwrap_or(history);
+        let findings = (invariant.check)(checked);
+        // A finding counts the events of the filtered history, which borrows the same ones.
+        let position = |index: Option<usize>| {
+            let event = *checked.work.get(index?)?;
+            history.work.iter().position(|it| std::ptr::eq(*it, event))
         };
         let more = findings.len().saturating_sub(DETAILS_MAX);
-        let reported = findings.into_iter().take(DETAILS_MAX);
-        violations.extend(reported.map(|finding| Violation::found(invariant.name, finding)));
+        violations.extend(findings.into_iter().take(DETAILS_MAX).map(|finding| {
+            let (promised, seen) = (position(finding.promised), position(finding.seen));
+            Violation::found(invariant.name, finding.promised(promised).seen(seen))
+        }));
         if let Some(last) = violations.last_mut().filter(|_| more > 0) {
             last.detail += &format!(" (and {more} similar)");
         }

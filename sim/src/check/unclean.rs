@@ -28,7 +28,7 @@ const OF_POSITIONS: [&str; 5] = [
     "log_start_regression",
 ];
 /// These hold only until the offsets topic loses records.
-const OF_GROUPS: [&str; 4] = [
+pub(super) const OF_GROUPS: [&str; 4] = [
     "commit_regression",
     "stale_commit",
     "double_owner",
@@ -66,9 +66,9 @@ pub(super) fn without_exempt_events<'a>(
     invariant: &str,
 ) -> Option<History<'a>> {
     let elections = Some(&history.elections).filter(|it| !it.is_empty())?;
-    let of_offsets = elections
-        .iter()
-        .find(|it| it.partition.name() == "__consumer_offsets" && OF_GROUPS.contains(&invariant));
+    let of_offsets = elections.iter().find(|it| {
+        it.partition.name() == crate::settings::OFFSETS && OF_GROUPS.contains(&invariant)
+    });
     let (of_records, of_positions) = (
         OF_RECORDS.contains(&invariant),
         OF_POSITIONS.contains(&invariant),

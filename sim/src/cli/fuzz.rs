@@ -378,7 +378,10 @@ fn run_job(spec: &RunSpec, job: &Job, twice: bool) -> Report {
         other_environment: true,
         ..job.clone()
     };
-    let second = other_environment.run(|| false).unwrap_or_default();
+    let second = Report {
+        cpu_ms: report.cpu_ms.clone(),
+        ..other_environment.run(|| false).unwrap_or_default()
+    };
     if second != report {
         let (one, other) = ((&report.hash, report.events), (&second.hash, second.events));
         let mut detail = format!(

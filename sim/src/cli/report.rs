@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     check::registry,
+    phases::CpuByPhase,
     run::{Audit, Outcome},
 };
 
@@ -28,6 +29,8 @@ pub(super) struct Report {
     pub(super) marks: BTreeMap<String, u64>,
     pub(super) transitions: BTreeSet<String>,
     pub(super) violations: Vec<ReportedViolation>,
+    /// The only field that differs between two runs of a seed.
+    pub(super) cpu_ms: CpuByPhase,
 }
 
 /// The serializable form of a violation.
@@ -63,6 +66,7 @@ impl Report {
             comparisons: counts(&audit.comparisons),
             marks: counts(&outcome.marks),
             transitions: outcome.transitions.clone(),
+            cpu_ms: audit.cpu_ms.clone(),
             violations: violations
                 .map(|violation| ReportedViolation {
                     invariant: violation.invariant.to_owned(),

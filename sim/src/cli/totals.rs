@@ -10,7 +10,7 @@ use super::{
     failure_group::{self, FailureGroup},
     report::{self, Report},
 };
-use crate::check::registry;
+use crate::{check::registry, phases::CpuByPhase};
 
 /// With at least this many seeds, an unreached mark or an unchecked invariant is a failure.
 pub(super) const SEEDS_FOR_MARKS: u64 = 1000;
@@ -35,6 +35,9 @@ pub(super) struct Totals {
     pub(super) seconds: f64,
     #[serde(default)]
     pub(super) cpu_seconds: f64,
+    /// It leaves out the second run of `--twice`.
+    #[serde(default)]
+    pub(super) cpu_ms_by_phase: CpuByPhase,
     pub(super) virtual_ms: u64,
     pub(super) events: u64,
     pub(super) acknowledged: u64,
@@ -67,6 +70,7 @@ impl Totals {
         self.acknowledged += report.acknowledged;
         self.read += report.read;
         *self.outages.entry(report.outage_ms).or_default() += 1;
+        sum(&mut self.cpu_ms_by_phase, &report.cpu_ms);
         sum(&mut self.faults, &report.faults);
         sum(&mut self.marks, &report.marks);
         sum(&mut self.comparisons, &report.comparisons);
@@ -105,6 +109,7 @@ impl Totals {
         for (ms, runs) in &other.outages {
             *self.outages.entry(*ms).or_default() += runs;
         }
+        sum(&mut self.cpu_ms_by_phase, &other.cpu_ms_by_phase);
         sum(&mut self.faults, &other.faults);
         sum(&mut self.marks, &other.marks);
         sum(&mut self.transitions, &other.transitions);
@@ -200,6 +205,24 @@ impl Totals {
         println!("faults: {}", report::counts(self.faults.iter()));
         let [p50, p99, longest] = [0.5, 0.99, 1.0].map(|quantile| self.outage(quantile));
         println!("longest write outage per run: p50 {p50} ms, p99 {p99} ms, max {longest} ms");
+        if let Some(cost) = self.cost() {
+            println!("{cost}");
+        }
+    }
+
+    /// `None` without measurements, as in the reports of earlier releases.
+    fn cost(&self) -> Option<String> {
+        let millis = Some(self.cpu_ms_by_phase.values().sum::<u64>()).filter(|it| *it > 0)?;
+        let seconds = millis as f64 / 1000.0;
+        let shares = self.cpu_ms_by_phase.iter();
+        let shares = shares
+            .map(|(phase, ms)| format!("{} {} %", phase.name(), (ms * 100 + millis / 2) / millis));
+        Some(format!(
+            "CPU time: {:.2} s a run, {:.1} faults a second; {}",
+            seconds / self.runs() as f64,
+            self.faults.values().sum::<u64>() as f64 / seconds,
+            Vec::from_iter(shares).join(", ")
+        ))
     }
 
     /// The given quantile of the runs' longest outages, in milliseconds.
@@ -260,7 +283,7 @@ impl Totals {
     }
 }
 
-fn sum(to: &mut BTreeMap<String, u64>, from: &BTreeMap<String, u64>) {
+fn sum<K: Clone + Ord>(to: &mut BTreeMap<K, u64>, from: &BTreeMap<K, u64>) {
     for (name, count) in from {
         *to.entry(name.clone()).or_default() += count;
     }
@@ -332,6 +355,24 @@ mod tests {
         }
         assert_eq!([0.5, 0.75, 1.0].map(|s| totals.outage(s)), [20, 30, 900]);
         assert_eq!(Totals::default().outage(0.5), 0);
+    }
+
+    #[test]
+    fn cost_is_reported_by_phase_and_by_fault() {
+        use crate::phases::Phase;
+        let report = Report {
+            cpu_ms: [(Phase::Recovery, 500), (Phase::Faults, 1500)].into(),
+            faults: [("kill".to_owned(), 5)].into(),
+            ..Report::default()
+        };
+        let mut totals = Totals::default();
+        assert_eq!(totals.cost(), None);
+        totals.add(1, &report);
+        totals.merge(&serde_json::from_str(&totals.to_json()).unwrap());
+        assert_eq!(
+            totals.cost().unwrap(),
+            "CPU time: 2.00 s a run, 2.5 faults a second; faults 75 %, recovery 25 %"
+        );
     }
 
     #[test]

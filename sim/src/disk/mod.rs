@@ -136,6 +136,7 @@ impl DiskDevice {
     pub fn set_faults(&self, faults: DiskFaults) {
         {
             let mut state = self.lock();
+            state.fault_changes += u64::from(state.faults != faults);
             state.faults = faults;
             state.may_have_failed |= faults.may_fail();
         }
@@ -152,6 +153,11 @@ impl DiskDevice {
     /// An operation can outlast the fault that has slowed it by this much.
     pub(crate) fn longest_delay(&self) -> Duration {
         self.lock().longest_delay
+    }
+
+    /// How often the active faults have changed.
+    pub(crate) fn fault_changes(&self) -> u64 {
+        self.lock().fault_changes
     }
 
     /// The currently active faults.

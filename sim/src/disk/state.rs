@@ -45,6 +45,7 @@ pub(super) struct DiskState {
     /// The disk has failed, been full or lost durable data, or has had a fault that allowed this.
     pub(super) may_have_failed: bool,
     pub(super) longest_delay: Duration,
+    pub(super) fault_changes: u64,
     /// Each file must be synced separately.
     pub(super) syncfs_disabled: bool,
 }
@@ -132,6 +133,7 @@ impl DiskState {
             misdirection: None,
             may_have_failed: false,
             longest_delay: Duration::ZERO,
+            fault_changes: 0,
             syncfs_disabled: false,
         }
     }

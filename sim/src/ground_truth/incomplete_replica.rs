@@ -67,6 +67,11 @@ impl Commits {
         self.removed_tails.extend(tails);
     }
 
+    /// The highest high watermark of a partition.
+    pub(super) fn end_of(&self, key: (Uuid, i32)) -> i64 {
+        self.partitions.get(&key).map_or(0, |it| it.end)
+    }
+
     /// Whether two other replicas, or one in the ISR or the ELR, hold each partition of node `id`.
     pub(super) fn survive_without(
         &mut self,
@@ -227,7 +232,7 @@ impl Commits {
             if cluster.losses.rotten.get(dir) == Some(&id)
                 || cluster.losses.is_destroyed(dir)
                 || is_deferred
-                    && (cluster.losses.unsynced.contains(&id) || !cluster.losses.is_intact(dir))
+                    && (cluster.losses.unsynced.contains_key(&id) || !cluster.losses.is_intact(dir))
             {
                 continue;
             }

@@ -21,15 +21,16 @@ pub(crate) struct Losses {
     pub(crate) has_converged: bool,
     /// The partitions for which the operator has requested an unclean election.
     pub(crate) requested: BTreeSet<String>,
-    /// The nodes that may have lost unsynced writes.
-    pub(super) unsynced: BTreeSet<i32>,
+    /// The brokers that may have lost unsynced writes and have not caught up, each with whether it
+    /// has restarted since.
+    pub(super) unsynced: BTreeMap<i32, bool>,
     /// The one broker whose replica is corrupt. The partition itself is intact.
     pub(super) rotten: BTreeMap<String, i32>,
-    harmed: BTreeSet<String>,
+    pub(super) harmed: BTreeSet<String>,
     /// The leader epoch of each partition's last unclean election.
     unclean_epochs: BTreeMap<String, i32>,
     /// The partitions whose durable data a fault has destroyed.
-    destroyed: BTreeSet<String>,
+    pub(crate) destroyed: BTreeSet<String>,
     /// The partition, the leader epoch and the event of each unclean election.
     elections: Vec<((Uuid, i32), i32, WorkloadEvent)>,
     /// The leader epoch of each such election whose winner has not begun to lead.
@@ -39,6 +40,11 @@ pub(crate) struct Losses {
 impl Losses {
     pub(crate) fn is_destroyed(&self, dir: &str) -> bool {
         self.is_damaged || self.destroyed.contains(dir)
+    }
+
+    /// Whether a fault has destroyed metadata or records of an internal topic.
+    pub(crate) fn has_shared_damage(&self) -> bool {
+        self.is_damaged || self.destroyed.iter().any(|dir| dir.starts_with("__"))
     }
 
     pub(crate) fn is_intact(&self, dir: &str) -> bool {
@@ -146,16 +152,14 @@ impl GroundTruth {
         };
         losses.harmed.insert(dir.to_owned());
         losses.destroyed.insert(dir.to_owned());
-        if !dir.starts_with("__") {
-            let partition = TopicPartition {
-                topic: topic_of(dir).into(),
-                partition: key.1,
-            };
-            recorder.work(
-                NodeId::WORLD,
-                WorkloadEvent::DamageLocated { partition, offset },
-            );
-        }
+        let partition = TopicPartition {
+            topic: topic_of(dir).into(),
+            partition: key.1,
+        };
+        recorder.work(
+            NodeId::WORLD,
+            WorkloadEvent::DamageLocated { partition, offset },
+        );
     }
 
     /// If a partition's change is a permitted unclean election, gives up the records that the new
@@ -234,19 +238,5 @@ impl GroundTruth {
                 self.cluster.recorder.work(NodeId::WORLD, elected.clone());
             }
         }
-    }
-
-    /// With Kafka's flush policy, a record is safe while one replica that acknowledged it has kept
-    /// its page cache.
-    pub(super) fn note_unsynced_losses(&mut self, nodes: &[NodeId]) {
-        let ids = Vec::from_iter(nodes.iter().filter_map(|it| self.cluster.id_of(*it)));
-        let (losses, scenario) = (&mut self.cluster.losses, &self.cluster.scenario);
-        losses.unsynced.extend(ids);
-        let dirs = self.partitions.values().map(|it| &it.0);
-        let is_harmed = |dir: &&String| {
-            scenario.defers_syncs(topic_of(dir))
-                && losses.unsynced.len() >= scenario.acknowledged_copies(topic_of(dir))
-        };
-        losses.harmed.extend(dirs.filter(is_harmed).cloned());
     }
 }

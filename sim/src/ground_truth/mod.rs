@@ -4,6 +4,7 @@
 //! turn it into a loss. These notice the cause: they compare what a node claims with what the disks
 //! and the other nodes hold at that instant. Each has its own file, named after its violation.
 
+mod background_sync;
 mod committed_log;
 mod forgotten_eligible_replica;
 mod generations;
@@ -15,8 +16,10 @@ mod metadata_changes;
 mod metadata_snapshot;
 mod minority_leader;
 mod mistakes;
+mod page_caches;
 mod premature_claim;
 mod reassignments;
+mod remote_index;
 mod replay_divergence;
 mod retention;
 mod tiering;
@@ -48,6 +51,7 @@ pub(crate) use self::{
         WRONG_DELIVERY,
     },
     replay_divergence::{RecordingFile, check_recordings},
+    tiering::Tier,
     transactions::{INVARIANTS as TRANSACTION_INVARIANTS, Intent},
     wrong_compaction::Model,
 };
@@ -58,7 +62,7 @@ use crate::{
     io::SimIo,
     probes::{self, Changes, Observer},
     scenario::Scenario,
-    settings::{INPUT, OUTPUT, QUEUE, TABLE},
+    settings::{INPUT, OFFSETS, OUTPUT, QUEUE, TABLE},
     world::{Node, World},
 };
 
@@ -107,6 +111,7 @@ struct Server {
     /// Whether an operator has changed its disk while other nodes held its records.
     was_mishandled: bool,
     clock: retention::Clocks,
+    syncs: background_sync::Watch,
 }
 
 impl Server {
@@ -202,6 +207,11 @@ pub(crate) fn with<T>(update: impl FnOnce(&mut GroundTruth) -> T) -> Option<T> {
     })
 }
 
+/// Whether the faults have ended and the cluster has recovered, so that idle clients can back off.
+pub(crate) fn is_calm() -> bool {
+    with(|it| it.groups.is_draining) == Some(true)
+}
+
 impl Observer for GroundTruth {
     fn after_poll(&mut self, node: NodeId, changes: Changes) {
         self.check(node, changes);
@@ -224,6 +234,7 @@ impl GroundTruth {
             was_wiped: false,
             was_mishandled: false,
             clock: retention::Clocks::default(),
+            syncs: background_sync::Watch::default(),
         };
         Self {
             cluster: Cluster {
@@ -272,13 +283,14 @@ impl GroundTruth {
     pub(crate) fn on_started(&mut self, node: NodeId, broker: &Arc<Broker<SimIo>>) {
         if let Some(server) = self.server_mut(node) {
             server.broker = Arc::downgrade(broker);
+            server.syncs = background_sync::Watch::default();
+        }
+        let id = self.cluster.id_of(node);
+        if let Some(has_restarted) = id.and_then(|id| self.cluster.losses.unsynced.get_mut(&id)) {
+            *has_restarted = true;
         }
         // Recovery may have advanced a high watermark.
-        if let Some(id) = self
-            .cluster
-            .id_of(node)
-            .filter(|_| !self.cluster.losses.is_damaged)
-        {
+        if let Some(id) = id.filter(|_| !self.cluster.losses.is_damaged) {
             self.compared.retain(|key, _| key.0 != id);
             self.seen.retain(|key, _| key.0 != id);
             let stepped = broker
@@ -328,19 +340,15 @@ impl GroundTruth {
 
     /// Whether the logs that transactions depend on have all their records.
     pub(crate) fn has_intact_transactions(&self) -> bool {
-        self.cluster.losses.are_intact(&[
-            INPUT,
-            OUTPUT,
-            TABLE,
-            "__transaction_state",
-            "__consumer_offsets",
-        ])
+        self.cluster
+            .losses
+            .are_intact(&[INPUT, OUTPUT, TABLE, "__transaction_state", OFFSETS])
     }
 
     /// The same for the consumer, share and streams groups.
     pub(crate) fn has_intact_groups(&self) -> bool {
         let losses = &self.cluster.losses;
-        losses.are_intact(&[QUEUE, "__share_group_state", "__consumer_offsets"])
+        losses.are_intact(&[QUEUE, "__share_group_state", OFFSETS])
             && (!self.cluster.scenario.workload.transactional_sharers
                 || losses.are_intact(&["__transaction_state"]))
     }
@@ -420,7 +428,10 @@ impl GroundTruth {
             return;
         }
         if !changes.unsynced_losses.is_empty() || has_new_metadata {
-            self.note_unsynced_losses(&changes.unsynced_losses);
+            self.note_cache_losses(&changes.unsynced_losses);
+        }
+        if let Some((id, broker)) = id.zip(broker.as_deref()) {
+            background_sync::check(&mut self.cluster, id, broker);
         }
         for &(voter, state) in &changes.elections {
             self.votes.on_written(&mut self.cluster, voter, state);
@@ -481,6 +492,12 @@ impl GroundTruth {
 
     /// Checks the replicas whose offsets or size have changed.
     fn check_step(&mut self, id: i32, broker: &Broker<SimIo>, stepped: &[TopicPartition]) {
+        // A step can decide a remote deletion without changing the replica.
+        let (now, server) = (
+            self.cluster.clock.now(),
+            &mut self.cluster.servers[id as usize - 1],
+        );
+        server.clock.observe(now, server.node.wall().at(now));
         let mut changed = Vec::from_iter(stepped.iter().filter_map(|it| broker.storage.get(it)));
         for handle in &changed {
             self.check_maximal_isr(id, handle);

@@ -1,11 +1,18 @@
 //! Judges each deletion by the log and the clock of the broker that made it.
 
-use std::{ops::RangeInclusive, time::Duration};
+use std::{
+    ops::{Range, RangeInclusive},
+    time::Duration,
+};
 
+use ottla_core::log::remote::PartitionKey;
 use ottla_wire::records::BatchHeader;
 
-use super::{Cluster, GroundTruth, Handle};
-use crate::comparisons;
+use super::{Cluster, GroundTruth, Handle, Model, losses::topic_of};
+use crate::{
+    comparisons,
+    event::{NodeId, Visibility},
+};
 
 const EARLY: &str = "early_deletion";
 
@@ -55,33 +62,86 @@ impl GroundTruth {
     pub(crate) fn slowest_clock(&self) -> i64 {
         *self.cluster.clocks.at(self.cluster.clock.now()).start()
     }
+
+    /// Checks the offsets that a manifest from `writer` has dropped.
+    pub(super) fn check_remote_deletion(
+        &mut self,
+        key: PartitionKey,
+        dropped: Range<i64>,
+        writer: NodeId,
+    ) -> Option<()> {
+        let (dir, id) = (&self.partitions.get(&key)?.0, self.cluster.id_of(writer)?);
+        let log = self.committed_log(dir, 0)?;
+        let size = log
+            .within(dropped.end..log.end)
+            .iter()
+            .map(BatchHeader::size)
+            .sum::<usize>();
+        let deleted = Vec::from_iter(log.within(dropped).iter().map(newest_record));
+        check_deletion(&mut self.cluster, (id, dir), &deleted, size as i64)
+    }
+}
+
+/// An offset and its timestamp.
+type Deleted = (i64, i64);
+
+fn newest_record(batch: &BatchHeader) -> Deleted {
+    (batch.last_offset(), batch.max_timestamp)
 }
 
 /// Checks the first replica that deletes these batches. Followers then adopt its log start offset.
-pub(super) fn check_deletion(
+pub(super) fn check_local_deletion(
     cluster: &mut Cluster,
     (id, handle): (i32, &Handle),
-    deleted: &[BatchHeader],
+    batches: &[BatchHeader],
+    model: Option<&Model>,
 ) -> Option<()> {
-    let (ms, bytes) = cluster.scenario.fixed_retention(&handle.name().topic)?;
-    if cluster.server(id)?.was_mishandled {
-        return None;
-    }
-    let asked = cluster.deletions.get(&handle.name().to_string());
-    let deleted = &deleted[deleted.partition_point(|it| Some(&it.last_offset()) < asked)..];
+    let topic = cluster
+        .scenario
+        .topic(&handle.name().topic)
+        .filter(|it| !it.is_tiered())?;
+    let limits = cluster.scenario.fixed_retention(&topic.name)?;
+    let deleted = match model.filter(|_| topic.is_compacted() && limits != (None, None)) {
+        // The size may account for all segments but the last, and compaction may have emptied that.
+        Some(_) if limits.0.and(limits.1).is_some() => return None,
+        // A record that the cleaner may have removed does not keep its segment.
+        Some(Model { log, .. }) => {
+            let offsets = batches.first()?.base_offset..batches.last()?.next_offset();
+            let live = log.records.range(offsets).filter(|(offset, it)| {
+                it.visibility == Visibility::Visible
+                    && it.record.value.is_some()
+                    && !log.is_superseded(**offset)
+            });
+            Vec::from_iter(live.map(|(offset, it)| (*offset, it.record.timestamp)))
+        }
+        None => Vec::from_iter(batches.iter().map(newest_record)),
+    };
+    let (dir, size) = (handle.name().to_string(), handle.size()?.cast_signed());
+    check_deletion(cluster, (id, &dir), &deleted, size)
+}
+
+/// Broker `id` has deleted these records, which leaves `size` bytes.
+fn check_deletion(
+    cluster: &mut Cluster,
+    (id, dir): (i32, &str),
+    deleted: &[Deleted],
+    size: i64,
+) -> Option<()> {
+    let (ms, bytes) = cluster.scenario.fixed_retention(topic_of(dir))?;
+    let server = cluster.server(id).filter(|it| !it.was_mishandled)?;
+    let requested = cluster.deletions.get(dir);
+    let deleted = &deleted[deleted.partition_point(|it| Some(&it.0) < requested)..];
     // With both limits, the size may account for all segments but the last.
     let by_age = deleted
         .iter()
         .rev()
         .take(if bytes.is_some() { 1 } else { usize::MAX });
-    let age = cluster.server(id)?.clock.at(cluster.clock.now()).end()
-        - by_age.map(|it| it.max_timestamp).max()?;
-    let (size, last) = (handle.size()?.cast_signed(), deleted.last()?.last_offset());
+    let age = server.clock.at(cluster.clock.now()).end() - by_age.map(|it| it.1).max()?;
     comparisons::count(EARLY);
     if ms.is_none_or(|it| age < it) && bytes.is_none_or(|it| size < it) {
-        let (name, ms, bytes) = (handle.name(), ms.unwrap_or(-1), bytes.unwrap_or(-1));
+        let (last, ms, bytes) = (deleted.last()?.0, ms.unwrap_or(-1), bytes.unwrap_or(-1));
         let detail = format!(
-            "broker {id} has deleted {name} up to offset {last}, at an age of {age} ms and with {size} bytes left; retention.ms is {ms} and retention.bytes {bytes}"
+            "broker {id} has deleted {dir} up to offset {last}, at an age of {age} ms and with {size} bytes left; retention.ms is {ms} and retention.bytes {bytes}"
         );
         cluster.report(EARLY, id, detail);
     }

@@ -12,12 +12,13 @@ use ottla_wire::Uuid;
 
 use super::{
     GroundTruth, Handle,
-    losses::{Losses, history_of},
+    losses::{Losses, history_of, topic_of},
+    remote_index,
 };
 use crate::{
     comparisons,
     disk::DiskDevice,
-    event::{NodeId, batches},
+    event::{Aborts, NodeId, batches},
     hash::digest,
     scenario::{FaultKind, Scenario},
     store::DELETE_DELAY,
@@ -25,7 +26,7 @@ use crate::{
 
 pub(super) const WRONG_REMOTE_LOG: (&str, &str) = (
     "wrong_remote_log",
-    "The remote log has exactly the committed batches, only below the last stable offset, and at least retention.bytes. No earlier leader replaces its manifest.",
+    "The remote log has exactly the committed batches and their index, only below the last stable offset, and at least retention.bytes. No earlier leader replaces its manifest.",
 );
 pub(super) const MISSING_OBJECT: (&str, &str) = (
     "missing_object",
@@ -59,8 +60,7 @@ struct TieredLog {
     /// By base offset.
     batches: BTreeMap<i64, Committed>,
     end: i64,
-    /// The first offset of each producer's open transaction.
-    open_transactions: BTreeMap<i64, i64>,
+    aborts: Aborts,
     /// The size that must remain, if only `retention.bytes` deletes records.
     retained_bytes: Option<u64>,
     /// The manifest that a leader has last written.
@@ -96,13 +96,7 @@ impl TieredLog {
                     digest: digest(&[batch]),
                 };
                 self.batches.insert(header.base_offset, committed);
-                if header.attributes.is_control() {
-                    self.open_transactions.remove(&header.producer_id);
-                } else if header.attributes.is_transactional() {
-                    self.open_transactions
-                        .entry(header.producer_id)
-                        .or_insert(header.base_offset);
-                }
+                self.aborts.push(&header, batch);
             }
         });
     }
@@ -111,7 +105,7 @@ impl TieredLog {
     fn restart(&mut self, history: i32, log_start: i64) {
         (self.history, self.known_from, self.end) = (history, log_start, log_start);
         self.batches.clear();
-        self.open_transactions.clear();
+        self.aborts = Aborts::default();
     }
 
     /// Whether a segment has a batch of the current history, and none that the model lacks.
@@ -120,6 +114,15 @@ impl TieredLog {
         self.history == 0
             || segment.offsets().start >= self.known_from
                 && stored.any(|it| it.0.partition_leader_epoch >= self.history)
+    }
+
+    fn remote_start(&self) -> i64 {
+        self.manifest.as_ref().map_or(0, Manifest::log_start)
+    }
+
+    /// Whether an operator has ever replaced the manifest.
+    fn was_restored(&self) -> bool {
+        self.is_restored || self.restored_end > 0
     }
 
     fn remote_end(&self) -> i64 {
@@ -163,10 +166,7 @@ impl TieredLog {
     /// Checks the batches of a segment that a manifest names for the first time.
     fn check_segment(&self, segment: &RemoteSegment, object: &[u8]) -> Result<(), String> {
         let (offsets, name) = (segment.offsets(), segment.name());
-        let stable_end = self
-            .open_transactions
-            .values()
-            .fold(self.end, |end, it| end.min(*it));
+        let stable_end = self.aborts.first_open().unwrap_or(self.end);
         if offsets.end > stable_end {
             return Err(format!(
                 "{name} ends at offset {}, after the last stable offset {stable_end}",
@@ -180,20 +180,19 @@ impl TieredLog {
             .range(..offsets.end)
             .filter(|it| it.1.end > offsets.start);
         comparisons::count(WRONG_REMOTE_LOG.0);
-        match stored.eq(committed.map(|(base, it)| (*base, it.digest))) {
-            true => Ok(()),
-            false => Err(format!(
+        if !stored.eq(committed.map(|(base, it)| (*base, it.digest))) {
+            return Err(format!(
                 "{name} does not have the committed batches of offsets {offsets:?}"
-            )),
+            ));
         }
+        let aborts = Some(&self.aborts).filter(|_| self.known_from == 0);
+        remote_index::check(segment, object, aborts)
+            .map_err(|it| format!("the index of {name} {it}"))
     }
 
     /// Checks a manifest that replaces the present one, within one history.
     fn check_history(&self, next: &Manifest) -> Result<(), String> {
-        let (start, end) = (
-            self.manifest.as_ref().map_or(0, Manifest::log_start),
-            self.remote_end(),
-        );
+        let (start, end) = (self.remote_start(), self.remote_end());
         if !self.is_restored && (next.log_start() < start || next.end() < end) {
             return Err(format!(
                 "the remote offsets {start}..{end} became {}..{}",
@@ -224,6 +223,17 @@ impl TieredLog {
     }
 }
 
+/// A tiered partition at one moment.
+#[derive(Debug)]
+pub(crate) struct Tier {
+    pub(crate) leader: i32,
+    pub(crate) leader_epoch: i32,
+    /// The leader's local log start offset.
+    pub(crate) local_start: i64,
+    /// The one in the store. The leader may not know yet that its write has succeeded.
+    pub(crate) manifest: Option<Manifest>,
+}
+
 /// The partitions of the existing tiered topics.
 pub(super) struct Tiers {
     logs: BTreeMap<PartitionKey, TieredLog>,
@@ -234,6 +244,14 @@ impl Tiers {
     /// A follower can read a new log start offset from the store before its leader adopts it.
     pub(super) fn log_start(&self, key: PartitionKey) -> Option<i64> {
         Some(self.logs.get(&key)?.manifest.as_ref()?.log_start())
+    }
+
+    /// The start of the remote log, if only retention and DeleteRecords have moved it.
+    fn retained_from(&self, key: PartitionKey) -> Option<i64> {
+        self.logs
+            .get(&key)
+            .filter(|it| !it.was_restored())
+            .map(TieredLog::remote_start)
     }
 
     pub(super) fn new(scenario: &Scenario) -> Self {
@@ -376,12 +394,41 @@ impl GroundTruth {
             self.cluster
                 .report(invariant, -1, format!("in the object store, {detail}"));
         }
+        let before = parse(name).and_then(|it| Some((it.0, self.tiers.retained_from(it.0)?)));
         if let Err((invariant, detail)) =
             self.tiers
                 .on_object_changed(store, name, (&self.cluster.losses, now))
         {
             self.cluster.report(invariant, -1, detail);
         }
+        if let Some((key, start)) = before
+            && let Some(end) = self.tiers.retained_from(key).filter(|it| *it > start)
+        {
+            self.check_remote_deletion(key, start..end, writer);
+        }
+    }
+
+    /// Whether the partition in this directory has a remote log.
+    pub(crate) fn is_tiered(&self, dir: &str) -> bool {
+        self.tiers.logs.values().any(|it| it.dir == dir)
+    }
+
+    /// `None` unless the partition is tiered, has lost nothing, and all brokers know its leader.
+    pub(crate) fn tier(&self, dir: &str) -> Option<Tier> {
+        let (key, log) = self.tiers.logs.iter().find(|it| it.1.dir == dir)?;
+        let (partition, topic) = (&self.partitions.get(key)?.1, topic_of(dir));
+        let is_known = self.cluster.losses.is_intact(dir)
+            && !log.was_restored()
+            && self.agreed_epoch(topic, key.1) == Some(partition.leader_epoch);
+        let offsets = self
+            .offsets_on(partition.leader, topic, key.1)
+            .filter(|_| is_known)?;
+        Some(Tier {
+            leader: partition.leader,
+            leader_epoch: partition.leader_epoch,
+            local_start: offsets.log_start,
+            manifest: log.manifest.clone(),
+        })
     }
 
     /// Checks the producer snapshots of the objects that a manifest names for the first time.
@@ -499,7 +546,7 @@ impl GroundTruth {
                     bases.extend(batches(segment).next().map(|it| it.0.base_offset));
                 });
             let (dir, end) = (&log.dir, log.remote_end());
-            let is_stable = |base: &&i64| log.open_transactions.values().all(|it| it >= *base);
+            let is_stable = |base: &&i64| log.aborts.first_open().is_none_or(|it| it >= **base);
             let sealed_end = bases.get(1).filter(is_stable)?;
             Some(format!(
                 "{dir} is sealed up to offset {sealed_end}, but uploaded only up to {end}"

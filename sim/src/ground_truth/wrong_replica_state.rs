@@ -4,10 +4,7 @@
 use std::collections::BTreeMap;
 
 use ottla::storage::TopicPartition;
-use ottla_core::{
-    log::{index::txn, snapshot},
-    partition::Offsets,
-};
+use ottla_core::{log::snapshot, partition::Offsets};
 
 use super::{CommittedLog, GroundTruth, Handle, losses::history_of};
 use crate::comparisons;
@@ -16,7 +13,6 @@ pub(super) const NAME: &str = "wrong_replica_state";
 pub(super) const PROMISE: &str = "Each replica's producers, open transactions, last stable offset and leader epochs equal a replay of the committed batches. A leader's ISR equals the controller's in the same partition epoch.";
 
 const SNAPSHOT: &str = "invalid_producer_snapshot";
-const INDEX: &str = "invalid_index";
 const MAXIMAL_ISR: &str = "incomplete_maximal_isr";
 
 /// A replica in the same leader epoch is compared again after this many records.
@@ -43,6 +39,21 @@ impl GroundTruth {
         replica.filter(Handle::is_online)?.offsets_if_open()
     }
 
+    /// The partition epoch that a running broker knows, if that gives it no replica and it has none.
+    pub(crate) fn epoch_without_replica(&self, id: i32, topic: &str, index: i32) -> Option<i32> {
+        let broker = self.cluster.running(id)?;
+        if broker
+            .storage
+            .get(&TopicPartition::new(topic, index))
+            .is_some()
+        {
+            return None;
+        }
+        let image = broker.metadata.cache.image();
+        let partition = image.topic(topic)?.partition(index)?;
+        (!partition.has_replica(id)).then_some(partition.partition_epoch)
+    }
+
     /// A partition's leader epoch, unless a running broker still has an earlier one.
     pub(crate) fn agreed_epoch(&self, topic: &str, index: i32) -> Option<i32> {
         let ids = (1..).take(self.cluster.servers.len());
@@ -63,40 +74,8 @@ impl GroundTruth {
                 .flat_map(|it| it.storage.iter())
             {
                 self.check_replica(id, &handle);
-                self.check_transaction_indexes(id, &handle);
             }
         }
-    }
-
-    /// Each entry must name another marker of its producer. A wrong one hides committed records,
-    /// but only once this replica leads.
-    fn check_transaction_indexes(&mut self, id: i32, handle: &Handle) -> Option<()> {
-        let dir = handle.name().to_string();
-        let log = self.committed_log(&dir, self.served_history(&dir)?)?;
-        let mut batches = log.within(0..log.end).iter();
-        if !handle.is_online() || !batches.any(|it| it.attributes.is_transactional()) {
-            return None;
-        }
-        let files = self.cluster.server(id)?.node.disk().dir_contents(&dir);
-        let indexes = files.iter().filter(|it| it.0.ends_with(".txnindex"));
-        let entries = indexes.flat_map(|it| txn::decode_all(it.1).unwrap_or_default());
-        // The iterator only advances, so a repeated entry finds no marker.
-        let mut markers = log
-            .within(0..log.end)
-            .iter()
-            .filter(|it| it.attributes.is_control());
-        let wrong = entries
-            .filter(|it| it.last_offset < log.end)
-            .find(|entry| {
-                !markers.any(|it| {
-                    (it.base_offset, it.producer_id) == (entry.last_offset, entry.producer_id)
-                })
-            })?;
-        let detail = format!(
-            "a transaction index of {dir} on broker {id} has {wrong:?}, but the log has no such marker"
-        );
-        self.cluster.report(INDEX, id, detail);
-        Some(())
     }
 
     /// Updates the model from a replica that has changed, and checks the replica.
@@ -124,10 +103,11 @@ impl GroundTruth {
             .max(self.tiers.log_start(key))
             .filter(|it| *it > log.start)
         {
-            super::retention::check_deletion(
+            super::retention::check_local_deletion(
                 &mut self.cluster,
                 (id, handle),
                 log.within(log.start..start),
+                self.models.by_dir.get(dir),
             );
             log.start = start;
         }

@@ -121,6 +121,11 @@ impl Role {
         }
     }
 
+    /// Whether the client is a member of a consumer, share or streams group with a ledger.
+    pub(super) fn is_in_ledger(self) -> bool {
+        matches!(self, Self::Subscriber | Self::Sharer | Self::Streamer)
+    }
+
     /// Whether the client keeps running until all produced records have been consumed.
     pub(super) fn reads_to_the_end(self) -> bool {
         matches!(
@@ -176,6 +181,7 @@ impl Harness {
             Role::Admin | Role::Tenant | Role::Operator | Role::Provisioner => {
                 self.stops().admins.subscribe()
             }
+            role if role.is_in_ledger() => self.stops().groups.subscribe(),
             role if role.reads_to_the_end() => self.stops().readers.subscribe(),
             _ => self.stops().writers.subscribe(),
         };

@@ -56,7 +56,9 @@ impl Harness {
         };
         let clock = self.world().clock();
         let deadline = clock.now() + COMPACTION_TIMEOUT.as_nanos() as u64;
-        for partition in self.keyed_partitions().into_iter().filter(is_eager) {
+        let mut partitions = self.keyed_partitions();
+        partitions.retain(|it| is_eager(it) && !self.has_damaged_files(it));
+        for partition in partitions {
             let deadline = deadline + self.lag_from_slow_clocks(&partition).as_nanos() as u64;
             let has_lag = self.has_compaction_lag(&partition);
             for server in self

@@ -178,7 +178,7 @@ impl Harness {
                 self.elect_where_undecided(&admin).await;
                 self.elect_unclean_after_wipe(&admin).await;
             }
-            let topics = admin.list_topics().await.unwrap_or_default();
+            let topics = self.undamaged(admin.list_topics().await.unwrap_or_default());
             let under_replicated = topics.iter().find_map(find_under_replicated);
             seen = match under_replicated.is_none() && !topics.is_empty() {
                 true => seen + 1,
@@ -198,7 +198,7 @@ impl Harness {
         let Some(admin) = consumer::admin(io, &self.bootstrap()) else {
             return;
         };
-        while let Some(change) = find_pending_change(&admin, self.balances_leaders()).await {
+        while let Some(change) = self.find_pending_change(&admin).await {
             pending.replace(change);
             self.world().clock().sleep(POLL_INTERVAL).await;
         }
@@ -208,6 +208,37 @@ impl Harness {
             pending.replace(format!("controller {id} has not rejoined the voters"));
             self.world().clock().sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Describes a pending reassignment or, if leaders are balanced, a partition without its
+    /// preferred leader.
+    async fn find_pending_change(&self, admin: &Admin<SimIo>) -> Option<String> {
+        let mut reassignments = match admin.list_reassignments().await {
+            Ok(reassignments) => reassignments,
+            Err(error) => return Some(format!("listing reassignments failed: {error}")),
+        };
+        reassignments.retain(|partition, _| !self.has_damaged_files(partition));
+        if !reassignments.is_empty() || !self.balances_leaders() {
+            return find_reassignment(&reassignments);
+        }
+        match admin.list_topics().await {
+            Ok(topics) => self
+                .undamaged(topics)
+                .iter()
+                .find_map(find_non_preferred_leader),
+            Err(error) => Some(format!("listing topics failed: {error}")),
+        }
+    }
+
+    /// Leaves out the partitions with damaged files, which may never recover.
+    fn undamaged(&self, mut topics: Vec<Topic>) -> Vec<Topic> {
+        for Topic {
+            name, partitions, ..
+        } in &mut topics
+        {
+            partitions.retain(|it| !self.has_damaged_files(&format_args!("{name}-{}", it.index)));
+        }
+        topics
     }
 
     /// Requests an unclean election where the controller cannot rule out a commit: by a mishandled
@@ -317,22 +348,6 @@ fn find_under_replicated(topic: &Topic) -> Option<String> {
     Some(format!(
         "{name}-{index} has leader {leader:?} and ISR {isr:?} of replicas {replicas:?}"
     ))
-}
-
-/// Describes a pending reassignment or, with `balances_leaders`, a partition without its preferred
-/// leader.
-async fn find_pending_change(admin: &Admin<SimIo>, balances_leaders: bool) -> Option<String> {
-    let reassignments = match admin.list_reassignments().await {
-        Ok(reassignments) => reassignments,
-        Err(error) => return Some(format!("listing reassignments failed: {error}")),
-    };
-    if !reassignments.is_empty() || !balances_leaders {
-        return find_reassignment(&reassignments);
-    }
-    match admin.list_topics().await {
-        Ok(topics) => topics.iter().find_map(find_non_preferred_leader),
-        Err(error) => Some(format!("listing topics failed: {error}")),
-    }
 }
 
 /// Describes the first reassignment in progress.

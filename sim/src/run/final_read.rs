@@ -13,6 +13,8 @@ use super::harness::{Harness, MEMBERS, READERS};
 use crate::{
     event::{PartitionFiles, TopicPartition, WorkloadEvent},
     io::SimIo,
+    scenario::Scenario,
+    settings,
     workload::{
         consumer, list_offsets,
         member::GroupProgress,
@@ -79,6 +81,21 @@ impl ReadPass {
             Self::Final => WorkloadEvent::FinalEnd { partition, offset },
             Self::AfterPowerLoss => WorkloadEvent::AgainEnd { partition, offset },
         }
+    }
+}
+
+/// The partition of the offsets topic that has a group's commits. As in Kafka, Java's hash of the
+/// name selects it.
+fn offsets_partition(group: &str, scenario: &Scenario) -> TopicPartition {
+    const KEY: &str = "offsets.topic.num.partitions";
+    let hash = group.bytes().fold(0_i32, |hash, it| {
+        hash.wrapping_mul(31).wrapping_add(it.into())
+    });
+    let base = settings::base_settings("");
+    let count = scenario.cluster.config.get(KEY).unwrap_or(&base[KEY]);
+    TopicPartition {
+        topic: settings::OFFSETS.into(),
+        partition: hash.checked_abs().unwrap_or(0) % count.trim().parse().unwrap_or(1),
     }
 }
 
@@ -246,8 +263,12 @@ impl Harness {
                     Ok(offset) => break offset,
                     Err(error) => {
                         errors += 1;
-                        if self.expects_damage() && errors >= MAX_ERRORS {
-                            self.record_reported_damage(Some(partition), error);
+                        let offsets = offsets_partition(group, self.scenario());
+                        if self.is_destroyed(&offsets) && errors >= MAX_ERRORS {
+                            // Damage outside any partition is reported for the one that is read.
+                            let is_located = self.has_damaged_files(&offsets);
+                            let damaged = if is_located { &offsets } else { partition };
+                            self.record_reported_damage(Some(damaged), error);
                             return;
                         }
                         self.back_off().await;
@@ -362,23 +383,27 @@ impl Harness {
         }
     }
 
-    /// Waits until `progress` reaches the end of every partition.
-    pub(super) async fn wait_until_consumed(&self, progress: &GroupProgress) {
+    /// Waits until `progress` reaches the end of these partitions.
+    pub(super) async fn wait_until_consumed(
+        &self,
+        progress: &GroupProgress,
+        partitions: &[TopicPartition],
+    ) {
         let io = self.checker_node().start();
         let mut raw = RawClient::new(io, self.bootstrap());
-        for partition in self.partitions() {
+        for partition in partitions {
             let mut errors = 0;
             loop {
-                let start = raw.list_offset(&partition, EARLIEST).await;
-                let end = raw.list_offset(&partition, LATEST).await;
+                let start = raw.list_offset(partition, EARLIEST).await;
+                let end = raw.list_offset(partition, LATEST).await;
                 if let Err(error) = &end
-                    && self.is_permanent_error(&mut errors, &partition, error)
+                    && self.is_permanent_error(&mut errors, partition, error)
                 {
                     break;
                 }
                 // A log is empty if its last record was deleted.
                 if let (Ok((start, _)), Ok((end, _))) = (start, end)
-                    && (start >= end || progress.has_reached(&partition, end))
+                    && (start >= end || progress.has_reached(partition, end))
                 {
                     break;
                 }

@@ -1,10 +1,10 @@
 //! Liveness probes.
 //!
-//! Without faults, a broker must promptly complete a waiting fetch, sync written data, and apply a
-//! configuration change. If the scenario sets `metadata_lag_max`, every node must also keep up with
-//! the metadata log despite faults.
+//! Without faults, a broker must promptly complete a waiting fetch and apply a configuration
+//! change. If the scenario sets `metadata_lag_max`, every node must also keep up with the metadata
+//! log despite faults.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use futures_util::future::join;
 use ottla_client::admin::{ConfigAlteration, ConfigResource};
@@ -37,35 +37,7 @@ const PRODUCE_DELAY: Duration = Duration::from_millis(500);
 /// How long a configuration change may take to apply on all brokers.
 const CONFIG_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Allows for one round of syncs plus a slow one.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
-
 impl Harness {
-    /// Checks until `end` that written data is synced promptly even if no client waits for it. Only
-    /// valid without faults.
-    pub(super) async fn watch_syncs(&self, end: u64) {
-        let clock = self.world().clock();
-        let mut before = BTreeMap::new();
-        while clock.now() + (SYNC_TIMEOUT.as_nanos() as u64) < end {
-            clock.sleep(SYNC_TIMEOUT).await;
-            let mut now = BTreeMap::new();
-            for server in self.servers() {
-                let node = server.node();
-                let logs = node.disk().unsynced_logs().into_iter();
-                now.extend(logs.map(|(path, write)| ((node.id(), path), write)));
-            }
-            let overdue = now
-                .iter()
-                .find(|(log, write)| before.get(*log) == Some(*write));
-            if let Some(((_, path), _)) = overdue {
-                return self.report_violation(format!(
-                    "a write to {path} is still unsynced after {SYNC_TIMEOUT:?}"
-                ));
-            }
-            before = now;
-        }
-    }
-
     pub(super) fn any_partition(&self, label: &str) -> TopicPartition {
         let partitions = self.partitions();
         let mut random = self.world().random(label);

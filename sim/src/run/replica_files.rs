@@ -1,25 +1,21 @@
 //! Checks the files of every partition on every disk: indexes, producer snapshots and retention.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use ottla_core::log::FileName;
+use ottla_core::log::{FileName, index::txn};
 
-use super::harness::Harness;
+use super::{harness::Harness, retention::RETENTION_TIMEOUT};
 use crate::{
     check, comparisons,
-    event::PartitionFiles,
+    event::{Aborts, PartitionFiles, batches},
     ground_truth::{self, Finding},
     server::Server,
 };
 
 const INDEX: &str = "invalid_index";
-const OVERDUE: &str = "overdue_deletion";
 
 /// A roll, a swap or a deletion in progress leaves files that do not match for a moment.
 const MATCH_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest `log.retention.check.interval.ms` with which retention is checked.
-const CHECK_INTERVAL_MS_MAX: i64 = 2_000;
-const RETENTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Harness {
     /// Even a write that no client waits for must be synced, also after a disk error.
@@ -71,11 +67,11 @@ impl Harness {
             let on_node =
                 |(invariant, detail)| (invariant, format!("on {}, {detail}", server.node().name()));
             let is_valid = self
-                .expect_within(MATCH_TIMEOUT, || mismatch(server, &dir).map(on_node))
+                .expect_within(MATCH_TIMEOUT, || mismatch((id, server), &dir).map(on_node))
                 .await
                 && self
                     .expect_within(RETENTION_TIMEOUT, || {
-                        self.overdue_segment(server, &dir, now).map(on_node)
+                        self.overdue_segment(id, &dir, now).map(on_node)
                     })
                     .await;
             if !is_valid {
@@ -83,48 +79,21 @@ impl Harness {
             }
         }
     }
-
-    fn overdue_segment(&self, server: &Server, dir: &str, now: i64) -> Option<Finding> {
-        const INTERVAL: &str = "log.retention.check.interval.ms";
-        let scenario = self.scenario();
-        let is_frequent = scenario.cluster.config.contains_key(INTERVAL)
-            && scenario
-                .broker_values(INTERVAL)
-                .all(|it| it.parse().is_ok_and(|it: i64| it <= CHECK_INTERVAL_MS_MAX));
-        let (ms, bytes) = scenario
-            .fixed_retention(dir.rsplit_once('-')?.0)
-            .filter(|it| is_frequent && *it != (None, None))?;
-        let (mut newest, mut rest) = (None, 0);
-        server
-            .node()
-            .disk()
-            .visit_segments(dir, 0, |segment| match newest {
-                None => {
-                    newest = crate::event::batches(segment)
-                        .map(|it| it.0.max_timestamp)
-                        .max()
-                }
-                Some(_) => rest += segment.len() as i64,
-            });
-        comparisons::count(OVERDUE);
-        let age = now - newest?;
-        let is_overdue = ms.is_some_and(|it| age - CHECK_INTERVAL_MS_MAX > it)
-            || bytes.is_some_and(|it| rest > it);
-        is_overdue.then(|| {
-            (
-                OVERDUE,
-                format!("the first segment of {dir} is {age} ms old, and {rest} bytes follow it"),
-            )
-        })
-    }
 }
 
-fn mismatch(server: &Server, dir: &str) -> Option<Finding> {
+fn mismatch((id, server): (i32, &Server), dir: &str) -> Option<Finding> {
     let files = server.node().disk().dir_contents(dir);
     let stored = PartitionFiles::parse(files.iter().map(|(name, bytes)| (&**name, &**bytes)));
     comparisons::add(INDEX, stored.segments.len());
     if let Some(error) = check::index_errors(dir, &stored).next() {
         return Some((INDEX, error));
+    }
+    let (topic, index) = dir.rsplit_once('-')?;
+    if let Some(Some(offsets)) =
+        ground_truth::with(|it| it.offsets_on(id, topic, index.parse().ok()?))
+        && let Err(error) = check_transaction_indexes(&files, offsets.log_start)
+    {
+        return Some((INDEX, format!("the transaction index of {dir} {error}")));
     }
     files
         .iter()
@@ -138,4 +107,24 @@ fn mismatch(server: &Server, dir: &str) -> Option<Finding> {
             }
             _ => None,
         })
+}
+
+/// A follower's index is otherwise unused until it leads.
+fn check_transaction_indexes(
+    files: &BTreeMap<String, Vec<u8>>,
+    log_start: i64,
+) -> Result<(), String> {
+    let (mut aborts, mut index) = (Aborts::default(), Vec::new());
+    for (name, bytes) in files {
+        match FileName::parse(name) {
+            Some((FileName::Log(_), None)) => {
+                batches(bytes).for_each(|(header, batch)| aborts.push(&header, batch));
+            }
+            Some((FileName::TxnIndex(_), None)) => {
+                index.extend(txn::decode_all(bytes).map_err(|it| format!("is invalid: {it}"))?);
+            }
+            _ => {}
+        }
+    }
+    aborts.check_index(&index, log_start..i64::MAX)
 }

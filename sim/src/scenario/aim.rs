@@ -125,7 +125,6 @@ impl Scenario {
                 scenario.add_aim(focus, event, random);
             }
         }
-        scenario.protect_page_caches();
         scenario
     }
 

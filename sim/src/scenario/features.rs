@@ -188,25 +188,7 @@ impl Scenario {
                     .config
                     .insert(FLUSH_MESSAGES.to_owned(), i64::MAX.to_string());
             }
-            self.protect_page_caches();
-        }
-    }
-
-    /// With Kafka's flush policy, lets only one server lose unsynced data, so that no loss is
-    /// excused (KIP-966). The others are killed instead.
-    pub(super) fn protect_page_caches(&mut self) {
-        if !self.defers_syncs(&self.topics[0].name) {
-            return;
-        }
-        let (servers, mut victim) = (self.cluster.names(), None);
-        for fault in &mut self.faults {
-            if matches!(fault.fault, FaultKind::PowerLoss | FaultKind::SyncErrors)
-                && !(servers.contains(&fault.node)
-                    && *victim.get_or_insert_with(|| fault.node.clone()) == fault.node)
-            {
-                (fault.fault, fault.with) = (FaultKind::Kill, Parameters::default());
-                fault.lasts = fault.lasts.min(millis(3_000));
-            }
+            self.expect.staggered_cache_losses = true;
         }
     }
 }

@@ -14,6 +14,9 @@ const PROBE_BYTES_MAX: u64 = 400;
 /// A workload can fill a smaller disk for good.
 const AMPLE_DISK_BYTES: u64 = 64 << 20;
 
+/// The limits of retention: milliseconds and bytes.
+pub(crate) type Limits = (Option<i64>, Option<i64>);
+
 impl Scenario {
     /// Every value that a broker key has during the run.
     pub(crate) fn broker_values<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
@@ -27,7 +30,7 @@ impl Scenario {
             .map(String::as_str)
     }
 
-    fn topic(&self, name: &str) -> Option<&Topic> {
+    pub(crate) fn topic(&self, name: &str) -> Option<&Topic> {
         self.topics.iter().find(|it| it.name == name)
     }
 
@@ -171,17 +174,34 @@ impl Scenario {
             || jumps.fold(0, u64::saturating_add) >= HALF_A_DAY_MS
     }
 
-    /// [`Scenario::retention`] of a local topic, if nothing changes that. Compaction changes the
-    /// age of a segment, so a topic with both policies has no result.
-    pub(crate) fn fixed_retention(&self, topic: &str) -> Option<(Option<i64>, Option<i64>)> {
-        let topic = self
-            .topic(topic)
-            .filter(|it| !it.is_tiered() && self.applications.is_empty())?;
-        if topic.is_compacted() {
-            return (!topic.config["cleanup.policy"].contains("delete")).then_some((None, None));
+    /// The retention of a tiered topic's local segments.
+    pub(crate) fn local_retention(&self, topic: &Topic) -> Limits {
+        let limit = |key: &str, total| {
+            let text = topic
+                .config
+                .get(key)
+                .or(self.cluster.config.get(&format!("log.{key}")));
+            match text.and_then(|it| it.parse().ok()) {
+                None | Some(-2) => total,
+                local => local.filter(|it| *it >= 0),
+            }
+        };
+        let (ms, bytes) = self.retention(topic);
+        (
+            limit("local.retention.ms", ms),
+            limit("local.retention.bytes", bytes),
+        )
+    }
+
+    /// [`Scenario::retention`] of a listed topic, if nothing changes that.
+    pub(crate) fn fixed_retention(&self, topic: &str) -> Option<Limits> {
+        let topic = self.topic(topic).filter(|_| self.applications.is_empty())?;
+        if topic.is_compacted() && !topic.config["cleanup.policy"].contains("delete") {
+            return Some((None, None));
         }
         let mut changed = self.faults.iter().flat_map(|it| it.with.config.keys());
-        let is_changed = changed.any(|it| it == "log.retention.ms" || it == "log.retention.bytes");
+        let is_changed =
+            changed.any(|it| it.ends_with(".retention.ms") || it.ends_with(".retention.bytes"));
         let has_other_unit = ["log.retention.minutes", "log.retention.hours"]
             .iter()
             .any(|it| self.broker_values(it).next().is_some());

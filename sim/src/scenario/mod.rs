@@ -33,7 +33,7 @@ use std::{collections::BTreeMap, time::Duration};
 pub use ottla_faults::{FaultKind, Span, target};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::guarantees::UNCLEAN_ELECTION;
+pub(crate) use self::guarantees::{Limits, UNCLEAN_ELECTION};
 pub use self::{
     cluster::{Cluster, Member},
     fault::{Chaos, FAULTS_STREAM, Fault},
@@ -131,6 +131,11 @@ pub struct Expect {
     /// but serving corrupt data as valid still is (see `check::damage`).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub damaged: bool,
+    /// A broker loses its page cache only after the previous one has caught up, so that Kafka's
+    /// flush policy loses no record. Until then a `power-loss` is a `kill`, and `sync-errors` have
+    /// no effect.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub staggered_cache_losses: bool,
     /// Whether the run ends with the checks that need half a virtual minute of an idle cluster: a
     /// stable group, retention, and the liveness probes.
     pub idle_checks: bool,
@@ -145,6 +150,7 @@ impl Default for Expect {
             metadata_lag_max: None,
             nearby_min: None,
             damaged: false,
+            staggered_cache_losses: false,
             idle_checks: true,
         }
     }

@@ -125,8 +125,11 @@ pub async fn consume(
         }
         let pause = u64::try_from(consumer.plan.pause_max.as_micros()).unwrap_or(0);
         // Without faults, frequent fetches find nothing new.
-        let is_calm = crate::ground_truth::with(|it| it.groups.is_draining) == Some(true);
-        let pause = if is_calm { pause.max(1_000_000) } else { pause };
+        let pause = if crate::ground_truth::is_calm() {
+            pause.max(1_000_000)
+        } else {
+            pause
+        };
         if pause > 0 {
             consumer.io.sleep(random.micros(0..=pause)).await;
         }

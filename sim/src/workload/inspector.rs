@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     comparisons,
-    ground_truth::{self, CommittedLog},
+    ground_truth::{self, CommittedLog, Tier},
     io::SimIo,
     random::SimRandom,
 };
@@ -25,6 +25,11 @@ pub(crate) const INVARIANT: (&str, &str) = (
     WRONG_OFFSET,
     "Every ListOffsets response agrees with the committed batches at some time between the request and the response.",
 );
+
+/// The timestamps that select the offsets of tiered storage.
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
+const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 /// Runs until `stop` is set.
 pub(crate) async fn run(
@@ -37,8 +42,9 @@ pub(crate) async fn run(
     };
     let inspect = async {
         loop {
-            match random.index(5) {
+            match random.index(6) {
                 0 => describe(&admin).await,
+                1 => _ = list_tier_offset(&client, &admin, &mut random).await,
                 _ => list_offsets(&client, &admin, &mut random).await,
             }
             client.io.sleep(random.micros(0..=500_000)).await;
@@ -172,4 +178,60 @@ fn find_error(
         "the batch at offset {} has timestamp {}",
         better.base_offset, better.max_timestamp
     ))
+}
+
+async fn list_tier_offset(
+    client: &ModelClient,
+    admin: &Admin<SimIo>,
+    random: &mut SimRandom,
+) -> Option<()> {
+    let partition = &client.partitions[random.index(client.partitions.len())];
+    let (dir, partition) = (
+        partition.to_string(),
+        TopicPartition::new(partition.name(), partition.partition),
+    );
+    let kind = random.pick(&[EARLIEST_LOCAL, LATEST_TIERED, EARLIEST_PENDING_UPLOAD]);
+    let tier = || ground_truth::with(|it| it.tier(&dir))?;
+    let (before, history) = (tier(), served_history(&partition));
+    let request = [(partition.clone(), OffsetSpec::AtTimestamp(kind))].into();
+    let mut found = admin
+        .list_offsets(&request, IsolationLevel::ReadUncommitted)
+        .await;
+    let offset = found.remove(&partition)?.ok()?.offset;
+    let is_valid = match ground_truth::with(|it| it.is_tiered(&dir))? {
+        true => is_valid_in_tier(kind, offset, (&before?, &tier()?))?,
+        false if kind == EARLIEST_LOCAL => {
+            with_log(&partition, history, |log| (0..=log.start).contains(&offset))?
+        }
+        false => offset == -1,
+    };
+    comparisons::count(WRONG_OFFSET);
+    if !is_valid {
+        let detail = format!(
+            "timestamp {kind} of {dir} returned offset {offset}; the log is {:?}",
+            tier()
+        );
+        client.report(WRONG_OFFSET, detail);
+    }
+    Some(())
+}
+
+/// `None` if the leader has changed between the request and the response.
+fn is_valid_in_tier(kind: i64, offset: i64, (before, after): (&Tier, &Tier)) -> Option<bool> {
+    if before.leader_epoch != after.leader_epoch || before.local_start > after.local_start {
+        return None;
+    }
+    let local_starts = before.local_start..=after.local_start;
+    let remote_start = after.manifest.as_ref().map_or(0, |it| it.log_start());
+    let segments = after.manifest.iter().flat_map(|it| it.segments());
+    let mut ends = segments.map(|it| it.offsets().end);
+    // The leader knows at least of the uploads whose local copies it has deleted.
+    let mut is_upload_end =
+        |end| end >= before.local_start && (end <= remote_start || ends.any(|it| it == end));
+    Some(match kind {
+        EARLIEST_LOCAL => local_starts.contains(&offset),
+        _ if offset == -1 => before.local_start <= remote_start,
+        LATEST_TIERED => is_upload_end(offset + 1),
+        _ => is_upload_end(offset) || local_starts.contains(&offset),
+    })
 }

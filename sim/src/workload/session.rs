@@ -29,6 +29,8 @@ use crate::{
     random::SimRandom,
 };
 
+const STALE: &str = "stale_fetch_session";
+
 /// The configuration of a fetch session consumer.
 #[derive(Clone, Debug)]
 pub struct SessionPlan {
@@ -54,6 +56,7 @@ pub async fn read(
     let mut client = SessionConsumer {
         max_bytes,
         known: BTreeMap::new(),
+        failed: BTreeSet::new(),
         io: io.clone(),
         raw: RawClient::new(io.clone(), plan.bootstrap.clone()),
         recorder,
@@ -93,6 +96,8 @@ struct SessionConsumer {
     positions: BTreeMap<TopicPartition, i64>,
     /// The last high watermark and log start offset that the broker returned for each partition.
     known: BTreeMap<TopicPartition, (i64, i64)>,
+    /// Partitions for which the last response had an error.
+    failed: BTreeSet<TopicPartition>,
     /// The size limit of a response.
     max_bytes: i32,
     /// Partitions whose fetch offset must be sent in the next request.
@@ -113,6 +118,9 @@ impl SessionConsumer {
                 self.position(partition, start);
             }
         }
+        if ground_truth::is_calm() {
+            self.max_bytes = raw::MAX_BYTES;
+        }
         let wait = Duration::from_millis(random.pick(&[0, 20, 500]));
         let request = self.request(wait);
         // In a cluster, other clients may have seen a later leader.
@@ -130,8 +138,9 @@ impl SessionConsumer {
                 "disconnected before the response".to_owned(),
             ));
         }
-        let before = self.offsets_of_broker();
+        let (before, absent) = (self.offsets_of_broker(), self.absent_replicas());
         let response = self.raw.fetch_in_session(&request).await?;
+        self.check_omissions(&response, &absent);
         self.changed.clear();
         self.to_forget.clear();
         self.session = match (response.session_id, self.session.1) {
@@ -144,25 +153,84 @@ impl SessionConsumer {
         if records_offsets {
             self.record_known_offsets();
         }
+        let has_read = !self.changed.is_empty();
         if self.session.0 == 0 {
             self.changed.extend(self.positions.keys().cloned());
         }
-        if !self.raw.has_one_broker() {
+        self.wait_or_move(has_read, random).await;
+        Ok(())
+    }
+
+    /// Paces the fetches, and sometimes continues on the next broker.
+    async fn wait_or_move(&mut self, has_read: bool, random: &mut SimRandom) {
+        let (is_calm, is_cluster) = (ground_truth::is_calm(), !self.raw.has_one_broker());
+        let pause = match (is_calm, has_read) {
+            // The end of the run waits for this consumer.
+            (true, true) => return,
+            (true, false) => 1_000_000,
             // A partition with an error makes each fetch return at once.
-            self.io.sleep(random.micros(20_000..=200_000)).await;
-            if random.chance(
-                1,
-                if self.known.len() < self.positions.len() {
-                    5
-                } else {
-                    30
-                },
-            ) {
-                self.raw.next_broker();
-                self.forget_session();
+            _ if is_cluster => 200_000,
+            _ => return,
+        };
+        self.io.sleep(random.micros(20_000..=pause)).await;
+        let moves_one_in = match self.known.len() < self.positions.len() {
+            true if is_calm => 1,
+            true => 5,
+            false => 30,
+        };
+        if is_cluster && random.chance(1, moves_one_in) {
+            self.raw.next_broker();
+            self.forget_session();
+        }
+    }
+
+    /// The partitions of which the session's broker has no replica, with their partition epochs.
+    fn absent_replicas(&self) -> BTreeSet<(TopicPartition, i32)> {
+        let id = self.raw.current_broker();
+        let absent = self.positions.keys().filter_map(|it| {
+            let epoch = ground_truth::with(|truth| {
+                truth.epoch_without_replica(id, it.name(), it.partition)
+            })??;
+            Some((it.clone(), epoch))
+        });
+        absent.collect()
+    }
+
+    /// A response lists every partition that has an error or had one in the previous response.
+    /// Otherwise the consumer never looks for the new leader, or never resumes.
+    fn check_omissions(
+        &mut self,
+        response: &FetchResponse,
+        absent: &BTreeSet<(TopicPartition, i32)>,
+    ) {
+        let is_listed = |partition: &TopicPartition| {
+            let topics = response
+                .responses
+                .iter()
+                .filter(|it| it.topic.as_str() == partition.name());
+            topics
+                .flat_map(|it| &it.partitions)
+                .any(|it| it.partition_index == partition.partition)
+        };
+        let mut failed = std::mem::take(&mut self.failed);
+        failed.retain(|it| self.positions.contains_key(it));
+        let (still_absent, id) = (self.absent_replicas(), self.raw.current_broker());
+        let absent = absent
+            .intersection(&still_absent)
+            .map(|it| (&it.0, "it has no replica"));
+        for (partition, reason) in absent.chain(
+            failed
+                .iter()
+                .map(|it| (it, "its last response had an error")),
+        ) {
+            comparisons::count(STALE);
+            if !is_listed(partition) {
+                let detail = format!(
+                    "broker {id} omits {partition} from a fetch session, although {reason}"
+                );
+                self.recorder.violation(self.node, STALE, detail);
             }
         }
-        Ok(())
     }
 
     /// The leader epoch and the high watermark of each replica on the session's broker.
@@ -185,7 +253,6 @@ impl SessionConsumer {
 
     /// After a response, the consumer knows at least what its broker knew at the request.
     fn check_freshness(&self, before: &BTreeMap<TopicPartition, (i32, i64)>) {
-        const STALE: &str = "stale_fetch_session";
         for (partition, after) in self.offsets_of_broker() {
             if let (Some((known, _)), Some(&(epoch, actual))) =
                 (self.known.get(&partition), before.get(&partition))
@@ -335,6 +402,7 @@ impl SessionConsumer {
                     // The partition stays in the session, and may move to this broker.
                     Err(_) if !self.raw.has_one_broker() => {
                         self.known.remove(&partition);
+                        self.failed.insert(partition);
                         continue;
                     }
                     Err(error) => {

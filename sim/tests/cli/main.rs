@@ -3,6 +3,7 @@
 #![cfg(madsim)]
 #![expect(clippy::unwrap_used, reason = "it is a test")]
 
+mod exemptions;
 mod schedule;
 mod strict;
 
@@ -86,6 +87,7 @@ fn generated_faults_replay_the_same_history_when_written_explicitly() {
     // With no time to try a candidate, shrink only writes the generated faults explicitly.
     let (status, text) = dir.sim(&["shrink", &file, "--out", &out, "--time", "0s"]);
     assert_eq!(status, Some(0), "{text}");
+    assert!(text.contains("during the first run"), "{text}");
     let (generated, written) = (dir.sim(&["run", &file]), dir.sim(&["run", &out]));
     assert!(!fs::read_to_string(&out).unwrap().contains("chaos"));
     assert_eq!(

@@ -40,6 +40,7 @@ use crate::{
     ground_truth,
     probes::{self, Treatment},
     scenario::{Fault, FaultKind},
+    server::Server,
 };
 
 impl Harness {
@@ -102,6 +103,9 @@ impl Harness {
                 self.hold_condition(&fault, delayed_reads::condition(self, &fault))
                     .await;
             }
+            K::SyncErrors if !self.may_lose_cache(self.server(&fault.node)) => {
+                effects::skip(effects::Skipped::LastCache);
+            }
             K::ReadErrors | K::WriteErrors | K::SyncErrors => {
                 self.hold_condition(&fault, io_errors::condition(self, &fault))
                     .await;
@@ -111,6 +115,12 @@ impl Harness {
                     .await;
             }
         }
+    }
+
+    /// Call this right before a fault that can lose a server's unsynced data.
+    fn may_lose_cache(&self, server: &Server) -> bool {
+        !self.scenario().expect.staggered_cache_losses
+            || ground_truth::with(|it| it.claim_cache_loss(server.node().id())) == Some(true)
     }
 
     async fn corrupt(&self, fault: &Fault) {

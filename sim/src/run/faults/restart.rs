@@ -53,7 +53,8 @@ impl Harness {
         match mode {
             StopMode::Kill => server.kill(),
             StopMode::Stop => self.stop_server(server).await,
-            StopMode::PowerLoss => server.lose_power(),
+            StopMode::PowerLoss if self.may_lose_cache(server) => server.lose_power(),
+            StopMode::PowerLoss => server.kill(),
         }
         self.world().clock().sleep(fault.lasts.0).await;
         server.start();

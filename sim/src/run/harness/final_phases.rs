@@ -7,9 +7,10 @@ use tokio::sync::watch;
 
 use super::{Harness, MEMBERS};
 use crate::{
-    event::{EventKind, NodeId, WorkloadEvent},
+    event::{EventKind, NodeId, TopicPartition, WorkloadEvent},
     ground_truth,
     net::Link,
+    phases::{self, Phase},
     run::{application::DRAIN_TIME, clients::Role, final_read::ReadPass},
     server::Server,
     settings::QUEUE,
@@ -29,8 +30,10 @@ pub(in crate::run) struct StopSignals {
     /// Sent as soon as the faults end. Deleting records or reassigning a partition can unblock a
     /// stuck replica, which would hide that the cluster does not recover by itself.
     pub(in crate::run) admins: watch::Sender<bool>,
-    /// For all other clients except consumers.
+    /// For the clients that no other signal names. Sent when the cluster has recovered.
     pub(in crate::run) writers: watch::Sender<bool>,
+    /// Sent when the consumer, share and streams groups have completed their work.
+    pub(in crate::run) groups: watch::Sender<bool>,
     /// Sent when every input has its output.
     pub(in crate::run) copiers: watch::Sender<bool>,
     /// For clients that consume to the end of the logs.
@@ -45,6 +48,7 @@ impl Harness {
         }
         self.stops().copiers.send_replace(true);
         self.stops().writers.send_replace(true);
+        self.stops().groups.send_replace(true);
         self.world().clock().sleep(DRAIN_TIME).await;
         self.stops().readers.send_replace(true);
         let within = self.inner.scenario.expect.within.0;
@@ -69,11 +73,10 @@ impl Harness {
             if !self.wait_until_ready().await {
                 return false;
             }
-            // Let the producers write to the lost member's partitions.
-            self.world().clock().sleep(Duration::from_secs(1)).await;
         }
-        self.check_groups().await;
         self.stops().writers.send_replace(true);
+        self.check_groups().await;
+        self.stops().groups.send_replace(true);
         let produced = self.all_done(|role| !role.reads_to_the_end() && role != Role::Copier);
         if !self.with_timeout(within, produced).await {
             self.report_stuck(format!(
@@ -87,10 +90,8 @@ impl Harness {
             self.wait_for_transactions(true).await;
         }
         self.stops().copiers.send_replace(true);
-        if self.inner.scenario.workload.members > 0 && !self.wait_for_group_to_catch_up().await {
-            self.report_stuck(format!(
-                "group {MEMBERS} has unread records and made no progress for {GROUP_PROGRESS_TIMEOUT:?}"
-            ));
+        if self.inner.scenario.workload.members > 0 {
+            self.wait_for_group_to_catch_up().await;
         }
         if !self.expects_damage() {
             self.check_idle_cluster().await;
@@ -116,6 +117,7 @@ impl Harness {
             let recorder = self.world().recorder();
             recorder.work(NodeId::WORLD, WorkloadEvent::UnsyncedLost);
         }
+        phases::begin(Phase::FinalRead);
         self.read_with_timeout(ReadPass::Final).await
     }
 
@@ -136,11 +138,7 @@ impl Harness {
             self.probe_config_change().await;
         }
         let written = self.write_to_every_partition().await;
-        if has_group && !self.wait_for_group_to_catch_up().await {
-            self.report_stuck(format!(
-                "group {MEMBERS} did not read the records produced after it became stable"
-            ));
-        } else if has_group {
+        if has_group && self.wait_for_group_to_catch_up().await {
             self.wait_for_commits(&written).await;
         }
     }
@@ -149,13 +147,13 @@ impl Harness {
     /// coordinators have only their logs to continue from.
     async fn check_reloaded_groups(&self) {
         self.write_to_model_partitions(|topic| topic == QUEUE).await;
-        self.stops().writers.send_replace(false);
+        self.stops().groups.send_replace(false);
         let clients = self.inner.clients.values();
         clients
-            .filter(|it| matches!(it.role, Role::Subscriber | Role::Sharer | Role::Streamer))
+            .filter(|it| it.role.is_in_ledger())
             .for_each(|it| self.start_client(it));
         self.check_groups().await;
-        self.stops().writers.send_replace(true);
+        self.stops().groups.send_replace(true);
     }
 
     /// Checks the share of bytes that group members fetched from their own rack (KIP-392), if the
@@ -205,13 +203,9 @@ impl Harness {
     /// Waits until the fetch session consumers have read all records.
     async fn wait_for_session_consumers(&self, within: Duration) {
         for client in self.inner.clients.values() {
-            if client.role == Role::FetchSessionConsumer
-                && !self.wait_while_progressing(&client.progress, within).await
-            {
-                self.report_stuck(format!(
-                    "{} has unread records and its fetch session made no progress for {within:?}",
-                    client.node.name()
-                ));
+            if client.role == Role::FetchSessionConsumer {
+                let name = format!("the fetch session of {}", client.node.name());
+                self.wait_for_reader(&name, &client.progress, within).await;
             }
         }
     }
@@ -219,6 +213,7 @@ impl Harness {
     /// Cuts the power of all idle brokers and restarts them. The data read before must still be
     /// there.
     pub(super) async fn verify_after_power_loss(&self) {
+        phases::begin(Phase::PowerLoss);
         let mut random = self.world().random("last act");
         let mut guards = Vec::new();
         for server in self.servers() {
@@ -318,17 +313,50 @@ impl Harness {
 
     /// Returns false if the group stops making progress before it has read all records.
     async fn wait_for_group_to_catch_up(&self) -> bool {
-        self.wait_while_progressing(
-            self.progress(),
-            GROUP_PROGRESS_TIMEOUT + self.workload().extra_rebalance_time(),
-        )
-        .await
+        let timeout = GROUP_PROGRESS_TIMEOUT + self.workload().extra_rebalance_time();
+        self.wait_for_reader(&format!("group {MEMBERS}"), self.progress(), timeout)
+            .await
+    }
+
+    /// Waits until a reader is at the end of every partition. Otherwise reports it, and returns
+    /// false. Damage to one partition does not excuse the others.
+    async fn wait_for_reader(
+        &self,
+        name: &str,
+        progress: &GroupProgress,
+        timeout: Duration,
+    ) -> bool {
+        let (damaged, intact): (Vec<_>, Vec<_>) = self
+            .partitions()
+            .into_iter()
+            .partition(|it| self.has_damaged_files(it));
+        let text = format!("{name} has unread records and made no progress for {timeout:?}");
+        if !self
+            .wait_while_progressing(progress, &intact, timeout)
+            .await
+        {
+            self.report_stuck(text);
+            return false;
+        }
+        let is_done = damaged.is_empty()
+            || self
+                .wait_while_progressing(progress, &damaged, timeout)
+                .await;
+        if !is_done {
+            self.report_stuck_unless_damaged(text);
+        }
+        is_done
     }
 
     /// Returns false if there is no progress for `timeout`. The total time is not limited, because
     /// it depends on the amount of data.
-    async fn wait_while_progressing(&self, progress: &GroupProgress, timeout: Duration) -> bool {
-        let mut everything = std::pin::pin!(self.wait_until_consumed(progress));
+    async fn wait_while_progressing(
+        &self,
+        progress: &GroupProgress,
+        partitions: &[TopicPartition],
+        timeout: Duration,
+    ) -> bool {
+        let mut everything = std::pin::pin!(self.wait_until_consumed(progress, partitions));
         loop {
             let before = progress.read();
             if self.with_timeout(timeout, everything.as_mut()).await {

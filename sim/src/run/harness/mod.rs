@@ -19,6 +19,7 @@ use crate::{
     event::{EventKind, NodeId, TopicPartition, WorkloadEvent},
     ground_truth::{self, Finding, GroundTruth},
     net::Link,
+    phases::{self, Phase},
     probes,
     scenario::{FAULTS_STREAM, Fault, Scenario, Span, Topic, Workload},
     server::Server,
@@ -214,7 +215,9 @@ impl Harness {
             {
                 self.start_client(client);
             }
+            phases::begin(Phase::Faults);
             self.run_fault_phase().await;
+            phases::begin(Phase::Recovery);
             self.stops().admins.send_replace(true);
             if !self.inner.scenario.applications.is_empty() {
                 self.stop_applications().await;
@@ -247,6 +250,13 @@ impl Harness {
         self.expects_damage()
             && ground_truth::with(|it| it.losses().is_destroyed(&partition.to_string()))
                 != Some(false)
+    }
+
+    /// Whether a fault has damaged the files of this partition itself.
+    pub(super) fn has_damaged_files(&self, partition: &impl ToString) -> bool {
+        self.expects_damage()
+            && ground_truth::with(|it| it.losses().destroyed.contains(&partition.to_string()))
+                == Some(true)
     }
 
     pub(super) fn checker_node(&self) -> &Node {
@@ -378,12 +388,13 @@ impl Harness {
                 let failure = server.failure();
                 let is_failed = failure.is_some();
                 let reason = failure.unwrap_or_else(|| "no error was reported".to_owned());
+                let text = format!("the broker is not ready within {READY_TIMEOUT:?}: {reason}");
                 if self.expects_damage() && is_failed {
-                    self.record_reported_damage(None, reason.clone());
+                    self.record_reported_damage(None, reason);
+                    self.report_stuck_unless_damaged(text);
+                } else {
+                    self.report_stuck(text);
                 }
-                self.report_stuck(format!(
-                    "the broker is not ready within {READY_TIMEOUT:?}: {reason}"
-                ));
                 return false;
             }
             clock.sleep(Duration::from_millis(20)).await;
@@ -476,9 +487,6 @@ impl Harness {
                 self.world().recorder().caused(cause, inject),
             ));
         }
-        if scenario.is_fault_free() {
-            self.watch_syncs(end).await;
-        }
         self.world().clock().sleep_until(end).await;
         // Wait for every fault to end first, so that none takes effect after healing.
         join_all(tasks).await;
@@ -531,7 +539,22 @@ impl Harness {
         true
     }
 
+    /// Reports an operation that needs no damaged partition. Only damage to the metadata or to an
+    /// internal topic can excuse it.
     pub(super) fn report_stuck(&self, text: String) {
+        if self.expects_damage()
+            && ground_truth::with(|it| it.losses().has_shared_damage()) == Some(false)
+        {
+            return self
+                .world()
+                .recorder()
+                .violation(NodeId::WORLD, "stuck_operation", text);
+        }
+        self.report_stuck_unless_damaged(text);
+    }
+
+    /// Reports an operation that any damage excuses, once a broker has reported that.
+    pub(super) fn report_stuck_unless_damaged(&self, text: String) {
         let recorder = self.world().recorder();
         recorder.record(NodeId::WORLD, EventKind::Work(WorkloadEvent::Stuck(text)));
     }
