@@ -3,7 +3,7 @@
 //! The first pass is the checkers' ground truth. The second pass follows a power loss and must find
 //! the same data.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use ottla_client::{TopicPartition as ClientPartition, admin::Admin};
 use ottla_io::Clock;
@@ -27,6 +27,8 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
 /// The number of error responses after which an error counts as permanent.
 const MAX_ERRORS: u32 = 20;
+/// The time after which a coordinator with a damaged log counts as permanently unavailable.
+const DAMAGED_GROUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of pipelined requests. It exceeds the number that a connection serves in a row.
 const PIPELINED_REQUESTS: u32 = 150;
 /// How many times the pipelined requests may be attempted.
@@ -110,9 +112,10 @@ impl Harness {
         let has_probes = self.scenario().expect.idle_checks
             || self.world().random("probes of the logs").chance(1, 5);
         self.servers()[0].record_truncations();
+        let mut unreadable = BTreeSet::new();
         for partition in self.partitions() {
             self.read_log(&mut raw, &partition, pass).await;
-            self.read_commits(&admin, &partition).await;
+            self.read_commits(&admin, &partition, &mut unreadable).await;
             if matches!(pass, ReadPass::Final) {
                 if has_probes && partition.partition < PROBED_PARTITIONS {
                     self.look_up_timestamps(&io, &mut raw, &partition).await;
@@ -255,26 +258,36 @@ impl Harness {
         self.record_event(WorkloadEvent::DamageTold { partition, how });
     }
 
-    async fn read_commits(&self, admin: &Admin<SimIo>, partition: &TopicPartition) {
+    /// `unreadable` collects the groups whose damaged log has not loaded.
+    async fn read_commits(
+        &self,
+        admin: &Admin<SimIo>,
+        partition: &TopicPartition,
+        unreadable: &mut BTreeSet<&str>,
+    ) {
         for group in self.groups() {
-            let mut errors = 0;
-            let offset = loop {
-                match consumer::committed(admin, group, partition).await {
-                    Ok(offset) => break offset,
-                    Err(error) => {
-                        errors += 1;
-                        let offsets = offsets_partition(group, self.scenario());
-                        if self.is_destroyed(&offsets) && errors >= MAX_ERRORS {
-                            // Damage outside any partition is reported for the one that is read.
-                            let is_located = self.has_damaged_files(&offsets);
-                            let damaged = if is_located { &offsets } else { partition };
-                            self.record_reported_damage(Some(damaged), error);
-                            return;
-                        }
-                        self.back_off().await;
+            let (offsets, mut offset) = (offsets_partition(group, self.scenario()), -1);
+            let read = async {
+                offset = loop {
+                    match consumer::committed(admin, group, partition).await {
+                        Ok(offset) => break offset,
+                        Err(_) => self.back_off().await,
                     }
-                }
+                };
             };
+            if !self.is_destroyed(&offsets) {
+                read.await;
+            } else if unreadable.contains(group)
+                || !self.with_timeout(DAMAGED_GROUP_TIMEOUT, read).await
+            {
+                unreadable.insert(group);
+                // Damage outside any partition is reported for the one that is read.
+                let is_located = self.has_damaged_files(&offsets);
+                let damaged = if is_located { &offsets } else { partition };
+                let how = format!("the offsets of group {group} cannot be fetched");
+                self.record_reported_damage(Some(damaged), how);
+                continue;
+            }
             self.record_event(WorkloadEvent::CommitFound {
                 group: group.into(),
                 consumer: 0,
