@@ -6,7 +6,7 @@ use super::Cluster;
 use crate::comparisons;
 
 pub(super) const NAME: &str = "invalid_metadata";
-pub(super) const PROMISE: &str = "A partition's leader is an unfenced ISR member, its ISR and ELR are disjoint sets of its replicas, and each change raises its epochs. Its replicas change only as a client asked, and a new one must join the ISR first.";
+pub(super) const PROMISE: &str = "A partition's leader is an unfenced ISR member, its ISR and ELR are disjoint sets of its replicas, and each change raises its epochs. Its replicas change only as a client asked, and a new one must join the ISR first. A deleted topic leaves no configuration.";
 
 /// The first rule that a partition breaks.
 pub(super) fn broken_rule(
@@ -43,6 +43,17 @@ pub(super) fn broken_rule(
     comparisons::count(NAME);
     let mut broken = rules.into_iter().filter(|(is_broken, _)| *is_broken);
     broken.next().map(|(_, rule)| rule)
+}
+
+/// A new topic of the same name would inherit what a deleted one has left.
+pub(super) fn check_deleted(cluster: &mut Cluster, image: &MetadataImage, topic: &str) {
+    if image.topic(topic).is_none() && !image.topic_configs(topic).is_empty() {
+        cluster.report(
+            NAME,
+            -1,
+            format!("the deleted topic {topic} still has a configuration"),
+        );
+    }
 }
 
 pub(super) fn report(cluster: &mut Cluster, dir: &str, now: &PartitionImage, rule: &str) {

@@ -11,8 +11,12 @@ use crate::{event::NodeId, probes};
 impl GroundTruth {
     /// `node` is the first to apply this image.
     pub(super) fn on_newest_image(&mut self, node: NodeId, image: &MetadataImage) {
-        self.partitions
-            .retain(|(topic, _), _| image.topic_by_id(*topic).is_some());
+        let deleted = self
+            .partitions
+            .extract_if(.., |(topic, _), _| image.topic_by_id(*topic).is_none());
+        for (_, (dir, _)) in deleted {
+            invalid_metadata::check_deleted(&mut self.cluster, image, topic_of(&dir));
+        }
         for topic in image.topics() {
             for index in 0..topic.partition_count() {
                 let Some(now) = topic.partition(index) else {

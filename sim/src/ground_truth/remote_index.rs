@@ -1,5 +1,5 @@
-//! Compares the index of an uploaded segment with its batches. This is an independent reading of the
-//! format, which shares no code with the broker's.
+//! Compares the index of an uploaded segment with its batches. This is an independent reading of
+//! the format, which shares no code with the broker's.
 
 use bytes::Bytes;
 use ottla_core::log::{index::txn::AbortedTxn, remote::RemoteSegment};

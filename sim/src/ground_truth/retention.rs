@@ -120,6 +120,27 @@ pub(super) fn check_local_deletion(
     check_deletion(cluster, (id, &dir), &deleted, size)
 }
 
+/// A leader must not hide the records that only the store has, even before it reads the manifest.
+pub(super) fn check_earliest_offset(
+    cluster: &mut Cluster,
+    (id, handle): (i32, &Handle),
+    remote_start: i64,
+) -> Option<()> {
+    let earliest = handle.earliest_offset().filter(|it| *it > remote_start)?;
+    // Only a leader has a maximal ISR.
+    handle.maximal_isr()?;
+    cluster.scenario.fixed_retention(&handle.name().topic)?;
+    let dir = handle.name().to_string();
+    if cluster.server(id)?.was_mishandled || cluster.deletions.get(&dir) >= Some(&earliest) {
+        return None;
+    }
+    let detail = format!(
+        "broker {id} starts {dir} at offset {earliest}, but the remote log starts at {remote_start}"
+    );
+    cluster.report(EARLY, id, detail);
+    Some(())
+}
+
 /// Broker `id` has deleted these records, which leaves `size` bytes.
 fn check_deletion(
     cluster: &mut Cluster,

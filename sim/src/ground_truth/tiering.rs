@@ -13,7 +13,7 @@ use ottla_wire::Uuid;
 use super::{
     GroundTruth, Handle,
     losses::{Losses, history_of, topic_of},
-    remote_index,
+    remote_index, retention,
 };
 use crate::{
     comparisons,
@@ -529,6 +529,13 @@ impl GroundTruth {
                     "{dir} starts at offset {start} on broker {id}, but the remote log ends at {end}"
                 );
                 self.cluster.report(UNTIERED_DELETION.0, id, detail);
+            }
+            if history == 0 && !log.was_restored() {
+                retention::check_earliest_offset(
+                    &mut self.cluster,
+                    (id, handle),
+                    log.remote_start(),
+                );
             }
         }
     }

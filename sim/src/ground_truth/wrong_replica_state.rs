@@ -39,7 +39,7 @@ impl GroundTruth {
         replica.filter(Handle::is_online)?.offsets_if_open()
     }
 
-    /// The partition epoch that a running broker knows, if that gives it no replica and it has none.
+    /// The partition epoch on a running broker that neither has a replica nor is assigned one.
     pub(crate) fn epoch_without_replica(&self, id: i32, topic: &str, index: i32) -> Option<i32> {
         let broker = self.cluster.running(id)?;
         if broker

@@ -103,18 +103,20 @@ impl Harness {
                 self.hold_condition(&fault, delayed_reads::condition(self, &fault))
                     .await;
             }
-            K::SyncErrors if !self.may_lose_cache(self.server(&fault.node)) => {
-                effects::skip(effects::Skipped::LastCache);
-            }
-            K::ReadErrors | K::WriteErrors | K::SyncErrors => {
-                self.hold_condition(&fault, io_errors::condition(self, &fault))
-                    .await;
-            }
+            K::ReadErrors | K::WriteErrors | K::SyncErrors => self.fail_io(&fault).await,
             K::ClockSkew | K::ClockDrift => {
                 self.hold_condition(&fault, clock::condition(self, &fault))
                     .await;
             }
         }
+    }
+
+    async fn fail_io(&self, fault: &Fault) {
+        if fault.fault == FaultKind::SyncErrors && !self.may_lose_cache(self.server(&fault.node)) {
+            return effects::skip(effects::Skipped::LastCache);
+        }
+        self.hold_condition(fault, io_errors::condition(self, fault))
+            .await;
     }
 
     /// Call this right before a fault that can lose a server's unsynced data.
