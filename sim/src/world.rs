@@ -74,6 +74,8 @@ impl World {
                     processes: 0,
                     process: None,
                     powered: true,
+                    paused_at: None,
+                    paused_for: 0,
                 }),
             }),
         }
@@ -132,6 +134,9 @@ struct NodeState {
     processes: u32,
     process: Option<Process>,
     powered: bool,
+    paused_at: Option<u64>,
+    /// The total length of the completed pauses, in nanoseconds.
+    paused_for: u64,
 }
 
 impl Node {
@@ -174,12 +179,26 @@ impl Node {
     /// Suspends the process's tasks while time advances. The kernel still accepts connections and
     /// data. A process started later is not paused.
     pub fn pause(&self) {
+        let now = self.inner.world.clock.now();
+        self.state().paused_at.get_or_insert(now);
         Handle::current().pause(self.inner.madsim);
     }
 
     /// Resumes a paused process.
     pub fn resume(&self) {
+        self.end_pause();
         Handle::current().resume(self.inner.madsim);
+    }
+
+    fn end_pause(&self) {
+        let (now, mut state) = (self.inner.world.clock.now(), self.state());
+        state.paused_for += state.paused_at.take().map_or(0, |at| now - at);
+    }
+
+    /// The virtual time in nanoseconds, without the time for which the node was paused.
+    pub(crate) fn unpaused_time(&self) -> u64 {
+        let (now, state) = (self.inner.world.clock.now(), self.state());
+        state.paused_at.unwrap_or(now) - state.paused_for
     }
 
     /// The running process, if any.
@@ -193,6 +212,7 @@ impl Node {
     pub fn start(&self) -> SimIo {
         let world = &self.inner.world;
         self.end(false);
+        self.end_pause();
         let (process, powered_on) = {
             let mut state = self.state();
             let process = Process::new(self.inner.id, state.processes);

@@ -16,13 +16,13 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 /// A write, a journal frame, the previous sync and its own can each have a forced delay.
 const FORCED_DELAYS: u32 = 4;
 
-/// The unsynced writes of one process.
+/// The unsynced writes of one process. Its times exclude the pauses of the process.
 #[derive(Default)]
 pub(super) struct Watch {
     sampled_at: u64,
     fault_changes: u64,
-    /// The oldest unsynced write to each segment, and how long the process has run since.
-    waiting: BTreeMap<String, (u64, Duration)>,
+    /// The oldest unsynced write to each segment, and when it was first seen.
+    waiting: BTreeMap<String, (u64, u64)>,
 }
 
 impl Watch {
@@ -32,26 +32,21 @@ impl Watch {
         now: u64,
         unsynced: impl Iterator<Item = (String, u64)>,
     ) -> Option<(&str, Duration)> {
-        // A longer gap may have been a pause of the process.
-        let ran = Duration::from_nanos(now - self.sampled_at).min(SAMPLE_INTERVAL * 2);
-        let with_age = |(path, write): (String, u64)| {
+        let with_time = |(path, write): (String, u64)| {
             let earlier = self.waiting.get(&path).filter(|it| it.0 == write);
-            (
-                path,
-                (write, earlier.map_or(Duration::ZERO, |it| it.1 + ran)),
-            )
+            (path, earlier.copied().unwrap_or((write, now)))
         };
-        self.waiting = unsynced.map(with_age).collect();
+        self.waiting = unsynced.map(with_time).collect();
         self.sampled_at = now;
-        let ages = self.waiting.iter().map(|(path, it)| (&**path, it.1));
-        ages.max_by_key(|it| it.1)
+        let (path, (_, seen_at)) = self.waiting.iter().min_by_key(|(_, it)| it.1)?;
+        Some((path, Duration::from_nanos(now - seen_at)))
     }
 }
 
 /// Call this after each poll of a task of server `id`.
 pub(super) fn check(cluster: &mut Cluster, id: i32, broker: &Broker<SimIo>) -> Option<()> {
-    let (now, scenario) = (cluster.clock.now(), &cluster.scenario);
     let server = &mut cluster.servers[id as usize - 1];
+    let (now, scenario) = (server.node.unpaused_time(), &cluster.scenario);
     let (watch, disk) = (&mut server.syncs, server.node.disk());
     if Duration::from_nanos(now - watch.sampled_at) < SAMPLE_INTERVAL {
         return None;
@@ -93,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn write_ages_only_while_it_is_the_oldest_and_the_process_runs() {
+    fn write_ages_while_it_is_the_oldest_however_rarely_an_idle_broker_is_sampled() {
         let mut watch = Watch::default();
         let mut age_at = |millis: u64, write: Option<u64>| {
             let unsynced = write.map(|it| ("t-0/0.log".to_owned(), it));
@@ -102,7 +97,7 @@ mod tests {
         };
         assert_eq!(age_at(300, Some(1)), Some(0));
         assert_eq!(age_at(600, Some(1)), Some(300));
-        assert_eq!(age_at(9000, Some(1)), Some(800));
+        assert_eq!(age_at(9000, Some(1)), Some(8700));
         assert_eq!(age_at(9300, Some(2)), Some(0));
         assert_eq!(age_at(9600, None), None);
         assert_eq!(age_at(9900, Some(2)), Some(0));
