@@ -336,9 +336,13 @@ impl fmt::Display for WorkloadEvent {
                 f,
                 "consumer {consumer} sees {partition} with log start offset {log_start} and high watermark {high_watermark}"
             ),
-            Self::UncleanElection { partition, offset } => write!(
+            Self::UncleanElection {
+                partition,
+                offset,
+                end,
+            } => write!(
                 f,
-                "an unclean election may lose {partition} from offset {offset} on"
+                "an unclean election may lose {partition} from offset {offset} on; its high watermark was {end}"
             ),
             Self::ReplicaRotted { partition } => {
                 write!(f, "a replica of {partition} is corrupt")

@@ -3,7 +3,7 @@
 //! The election gives up one partition's records from one offset on. Records that are sent after it
 //! are as safe as any other, and no other partition or liveness check is affected.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::History;
 use crate::event::{Contents, RecordId, TopicPartition, WorkloadEvent as E};
@@ -40,15 +40,22 @@ pub(super) struct Election<'a> {
     index: usize,
     partition: &'a TopicPartition,
     offset: i64,
+    /// The offsets from `offset` up to here may be used twice.
+    end: i64,
 }
 
 impl<'a> Election<'a> {
     pub(super) fn all(work: &[&'a E]) -> Vec<Self> {
         let election = |(index, event): (usize, &&'a E)| match event {
-            E::UncleanElection { partition, offset } => Some(Self {
+            E::UncleanElection {
+                partition,
+                offset,
+                end,
+            } => Some(Self {
                 index,
                 partition,
                 offset: *offset,
+                end: *end,
             }),
             _ => None,
         };
@@ -57,6 +64,75 @@ impl<'a> Election<'a> {
 
     fn is_of(&self, partition: &TopicPartition) -> bool {
         (self.partition.name(), self.partition.partition) == (partition.name(), partition.partition)
+    }
+}
+
+/// Decides for one event after another whether it is exempt.
+struct Exemptions<'a, 'b> {
+    elections: &'b [Election<'a>],
+    /// Otherwise the invariant is one of [`OF_POSITIONS`].
+    of_records: bool,
+    /// When each record was sent, and each partition's last deletion requested.
+    sent: BTreeMap<(&'a TopicPartition, RecordId), usize>,
+    deletions: BTreeMap<&'a TopicPartition, usize>,
+    /// The offsets that a group may have committed.
+    commits: BTreeSet<(&'a TopicPartition, i64)>,
+}
+
+impl<'a> Exemptions<'a, '_> {
+    fn covers(&mut self, index: usize, event: &'a E) -> bool {
+        let Some(partition) = event.partition() else {
+            return false;
+        };
+        let mut elections = self.elections.iter().filter(|it| it.is_of(partition));
+        let is_before = |since: Option<&usize>, election: &Election<'_>| {
+            since.is_none_or(|since| *since < election.index)
+        };
+        let (record, offset) = match event {
+            E::Sent { record, .. } => {
+                self.sent.insert((partition, *record), index);
+                return false;
+            }
+            E::DeletionAsked { .. } => {
+                self.deletions.insert(partition, index);
+                return false;
+            }
+            E::CommitSent { offset, .. } => {
+                self.commits.insert((partition, *offset));
+                return false;
+            }
+            // The new leader may also lack a deletion.
+            E::Deleted { .. } => {
+                return elections.any(|it| is_before(self.deletions.get(partition), it));
+            }
+            // A committed offset beyond the new log is reset.
+            E::Resumed { .. } => {
+                return elections.any(|it| {
+                    let next = self.commits.range((partition, it.offset + 1)..).next();
+                    it.index < index
+                        && next.is_some_and(|commit| commit.0 == partition && commit.1 <= it.end)
+                });
+            }
+            E::Acknowledged { record, offset, .. } => (record, offset.unwrap_or(i64::MAX)),
+            E::Read {
+                offset,
+                contents: Contents::Whole(record),
+                ..
+            }
+            | E::Final {
+                offset,
+                contents: Contents::Whole(record),
+                ..
+            } => (record, *offset),
+            _ => return false,
+        };
+        elections.any(|it| {
+            offset >= it.offset
+                && match self.of_records {
+                    true => is_before(self.sent.get(&(partition, *record)), it),
+                    false => offset < it.end,
+                }
+        })
     }
 }
 
@@ -76,48 +152,12 @@ pub(super) fn without_exempt_events<'a>(
     if of_offsets.is_none() && !of_records && !of_positions {
         return None;
     }
-    let (mut sent, mut deletions) = (BTreeMap::<(_, RecordId), usize>::new(), BTreeMap::new());
-    let mut is_exempt = |index: usize, event: &'a E| {
-        let Some(partition) = event.partition() else {
-            return false;
-        };
-        let is_lost = |offset: i64, since: Option<&usize>| {
-            elections.iter().any(|it| {
-                it.is_of(partition)
-                    && offset >= it.offset
-                    && since.is_none_or(|since| *since < it.index)
-            })
-        };
-        let sent_at = |record: &RecordId| sent.get(&(partition, *record)).filter(|_| of_records);
-        match event {
-            E::Sent { record, .. } => drop(sent.insert((partition, *record), index)),
-            E::DeletionAsked { .. } => drop(deletions.insert(partition, index)),
-            E::Acknowledged { record, offset, .. } => {
-                return is_lost(offset.unwrap_or(i64::MAX), sent_at(record));
-            }
-            E::Read {
-                offset,
-                contents: Contents::Whole(record),
-                ..
-            }
-            | E::Final {
-                offset,
-                contents: Contents::Whole(record),
-                ..
-            } => {
-                return is_lost(*offset, sent_at(record));
-            }
-            // The new leader may also lack a deletion.
-            E::Deleted { .. } => return is_lost(i64::MAX, deletions.get(partition)),
-            // A committed offset beyond the new log is reset.
-            E::Resumed { .. } => {
-                return elections
-                    .iter()
-                    .any(|it| it.is_of(partition) && it.index < index);
-            }
-            _ => {}
-        }
-        false
+    let mut exemptions = Exemptions {
+        elections,
+        of_records,
+        sent: BTreeMap::new(),
+        deletions: BTreeMap::new(),
+        commits: BTreeSet::new(),
     };
     let events = history
         .work
@@ -127,7 +167,7 @@ pub(super) fn without_exempt_events<'a>(
         .take(of_offsets.map_or(usize::MAX, |it| it.index));
     Some(History::new(
         events
-            .filter(|(index, it)| !is_exempt(*index, it))
+            .filter(|(index, it)| !exemptions.covers(*index, it))
             .map(|it| it.1),
     ))
 }
@@ -152,6 +192,7 @@ mod tests {
         let election = |partition, offset| E::UncleanElection {
             partition: topic_partition(partition),
             offset,
+            end: 1,
         };
         let E::Acknowledged {
             record, partition, ..
@@ -177,5 +218,23 @@ mod tests {
             violated(&[election(0, 0), E::Stuck(String::new())]),
             ["stuck_operation"]
         );
+    }
+
+    #[test]
+    fn consumer_may_skip_only_the_offsets_that_were_used_twice() {
+        let skips = |offsets: &[u64]| {
+            let election = E::UncleanElection {
+                partition: topic_partition(0),
+                offset: 1,
+                end: 3,
+            };
+            let reads = offsets.iter().map(|it| read(it.cast_signed(), *it));
+            let work = [election].into_iter().chain(reads);
+            let work = Vec::from_iter(work.chain(log(&[0, 1, 2, 3, 4])));
+            let violations = check(&History::new(&work));
+            violations.iter().any(|it| it.invariant == "skipped_read")
+        };
+        assert!(!skips(&[0, 3, 4]));
+        assert!(skips(&[0, 4]));
     }
 }

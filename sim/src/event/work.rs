@@ -533,6 +533,8 @@ pub enum WorkloadEvent {
         partition: TopicPartition,
         /// The new leader has all committed records below this offset.
         offset: i64,
+        /// The old leader's high watermark. No client has seen an offset from here on.
+        end: i64,
     },
     /// The preceding [`WorkloadEvent::Damaged`] concerns only one partition of a user's topic.
     DamageLocated {

@@ -60,11 +60,36 @@ pub(super) struct Commits {
 
 impl Commits {
     pub(super) fn on_wiped(&mut self, id: i32) {
-        self.excused
-            .extend(self.partitions.keys().map(|key| (*key, id)));
+        for key in Vec::from_iter(self.partitions.keys().copied()) {
+            self.on_replaced(key, id);
+        }
         self.scans.retain(|(node, _), _| *node != id);
-        let tails = self.tails.iter().filter(|((_, node), _)| *node == id);
-        self.removed_tails.extend(tails);
+    }
+
+    /// A fault has removed or replaced the files of one replica.
+    pub(super) fn on_replaced(&mut self, key: (Uuid, i32), id: i32) {
+        if self.partitions.contains_key(&key) {
+            self.excused.insert((key, id));
+        }
+        self.scans.retain(|(node, _), _| *node != id);
+        self.removed_tails
+            .extend(self.tails.get_key_value(&(key, id)));
+    }
+
+    /// Whether a replica still lacks the committed records that its replaced disk had.
+    pub(super) fn is_excused(&self, key: (Uuid, i32), id: i32) -> bool {
+        self.excused.contains(&(key, id))
+    }
+
+    /// The end of the longest metadata log on any disk, with its unsynced records.
+    pub(super) fn longest_metadata_log(&self, cluster: &Cluster) -> i64 {
+        let mut end = self.metadata.end;
+        for disk in cluster.servers.iter().map(|it| it.node.disk()) {
+            disk.visit_segments(METADATA_PARTITION_DIR, self.metadata.end, |segment| {
+                end = batches(segment).fold(end, |end, it| end.max(it.0.next_offset()));
+            });
+        }
+        end
     }
 
     /// The highest high watermark of a partition.
@@ -273,8 +298,8 @@ impl Commits {
             .restored_voter
             .filter(|id| !self.holds(cluster, *id, METADATA_PARTITION_DIR, committed));
         let mut counts = |id: &&i32| {
-            let was_wiped = cluster.server(**id).is_some_and(|it| it.was_wiped);
-            was_wiped
+            let wipe = cluster.server(**id).and_then(|it| it.wipe);
+            wipe.is_some_and(|it| committed.end <= it.metadata_end)
                 || self.restored_voter == Some(**id)
                 || self.holds(cluster, **id, METADATA_PARTITION_DIR, committed)
                 || self.clones.iter().any(|(of, disk)| {

@@ -1,7 +1,10 @@
 //! Which logs may have lost committed records. A setting that permits a loss excuses nothing until
 //! the election or the crash occurs, and then only that partition.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use ottla_core::metadata::{ConfigResource, MetadataImage, PartitionImage};
 use ottla_wire::Uuid;
@@ -26,13 +29,15 @@ pub(crate) struct Losses {
     pub(super) unsynced: BTreeMap<i32, bool>,
     /// The one broker whose replica is corrupt. The partition itself is intact.
     pub(super) rotten: BTreeMap<String, i32>,
+    /// The brokers whose copy an operator or bit rot has changed, until they rejoin the ISR.
+    pub(super) mishandled: BTreeMap<String, BTreeSet<i32>>,
     pub(super) harmed: BTreeSet<String>,
     /// The leader epoch of each partition's last unclean election.
     unclean_epochs: BTreeMap<String, i32>,
     /// The partitions whose durable data a fault has destroyed.
     pub(crate) destroyed: BTreeSet<String>,
-    /// The partition, the leader epoch and the event of each unclean election.
-    elections: Vec<((Uuid, i32), i32, WorkloadEvent)>,
+    /// The partition, the leader epoch and the first lost offset of each unclean election.
+    elections: Vec<((Uuid, i32), i32, i64)>,
     /// The leader epoch of each such election whose winner has not begun to lead.
     pending_elections: BTreeMap<(Uuid, i32), i32>,
 }
@@ -45,6 +50,10 @@ impl Losses {
     /// Whether a fault has destroyed metadata or records of an internal topic.
     pub(crate) fn has_shared_damage(&self) -> bool {
         self.is_damaged || self.destroyed.iter().any(|dir| dir.starts_with("__"))
+    }
+
+    pub(super) fn is_mishandled(&self, dir: &str, id: i32) -> bool {
+        self.mishandled.get(dir).is_some_and(|it| it.contains(&id))
     }
 
     pub(crate) fn is_intact(&self, dir: &str) -> bool {
@@ -215,27 +224,36 @@ impl GroundTruth {
 
     fn give_up_records(&mut self, key: (Uuid, i32), now: &PartitionImage) {
         let dir = &self.partitions[&key].0;
-        let elected = WorkloadEvent::UncleanElection {
-            partition: TopicPartition {
-                topic: topic_of(dir).into(),
-                partition: key.1,
-            },
-            offset: self.commits.rewind(&self.cluster, (key, dir), now),
-        };
-        let election = (key, now.leader_epoch, elected.clone());
+        let modeled_end = self.logs.get(&key).map_or(0, |it| it.end);
+        let end = self.commits.end_of(key).max(modeled_end);
+        let offset = self.commits.rewind(&self.cluster, (key, dir), now);
+        let election = (key, now.leader_epoch, offset);
         if !self.cluster.losses.elections.contains(&election) {
             self.cluster.losses.elections.push(election);
-            self.cluster.recorder.work(NodeId::WORLD, elected);
+            self.record_election((topic_of(dir), key.1), offset..end);
         }
+    }
+
+    fn record_election(&self, (topic, partition): (&str, i32), lost: Range<i64>) {
+        let elected = WorkloadEvent::UncleanElection {
+            partition: TopicPartition {
+                topic: topic.into(),
+                partition,
+            },
+            offset: lost.start,
+            end: lost.end,
+        };
+        self.cluster.recorder.work(NodeId::WORLD, elected);
     }
 
     /// As in Kafka, a deposed leader commits with its own ISR until it learns of an unclean
     /// election, which loses those records too.
     pub(super) fn note_deposed_leader(&self, handle: &Handle) {
         let own = (handle.topic_id(), handle.name().partition);
-        for (key, epoch, elected) in &self.cluster.losses.elections {
+        for (key, epoch, offset) in &self.cluster.losses.elections {
             if *key == own && handle.maximal_isr().is_some_and(|it| it.0 < *epoch) {
-                self.cluster.recorder.work(NodeId::WORLD, elected.clone());
+                let end = handle.offsets_if_open().map_or(0, |it| it.high_watermark);
+                self.record_election((&handle.name().topic, key.1), *offset..end);
             }
         }
     }

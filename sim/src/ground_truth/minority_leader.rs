@@ -71,7 +71,7 @@ pub(super) fn is_durable(voter: &Server, epoch: i32) -> bool {
         state.epoch > epoch
             || state.epoch == epoch && (state.voted.is_some() || state.leader.is_some())
     };
-    voter.was_wiped
+    voter.wipe.is_some_and(|it| it.voted_in >= Some(epoch))
         || file
             .and_then(|file| election_state(&file))
             .is_some_and(has_decided)

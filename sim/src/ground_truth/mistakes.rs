@@ -46,18 +46,23 @@ impl GroundTruth {
 
     /// An operator has changed a server's disk.
     pub(crate) fn on_mishandled(&mut self, node: NodeId, holders: MetadataHolders) {
-        if let Some(server) = self.server_mut(node) {
-            server.was_mishandled = true;
-        }
         if let Some(id) = self.cluster.id_of(node) {
             self.commits.on_wiped(id);
-            for (dir, it) in self.partitions.values() {
-                if it.isr.contains(&id) || it.eligible_leader_replicas.contains(&id) {
-                    self.mishandled_members.insert((dir.clone(), id));
-                }
-            }
+            self.note_mishandled(id, |_| true);
             if matches!(holders, MetadataHolders::One) {
                 self.commits.restored_voter = Some(id);
+            }
+        }
+    }
+
+    /// Excuses the replicas of broker `id` whose directory `is_changed`, until they have caught up.
+    fn note_mishandled(&mut self, id: i32, is_changed: impl Fn(&str) -> bool) {
+        for (key, (dir, it)) in self.partitions.iter().filter(|it| is_changed(&it.1.0)) {
+            self.commits.on_replaced(*key, id);
+            let mishandled = &mut self.cluster.losses.mishandled;
+            mishandled.entry(dir.clone()).or_default().insert(id);
+            if it.isr.contains(&id) || it.eligible_leader_replicas.contains(&id) {
+                self.mishandled_members.insert((dir.clone(), id));
             }
         }
     }
@@ -85,17 +90,19 @@ impl GroundTruth {
 
     /// A replica's records have rotted, or the operator has removed that replica.
     pub(crate) fn set_rotten(&mut self, node: NodeId, dir: &str, is_rotten: bool) {
-        self.on_mishandled(node, MetadataHolders::None);
-        match self.cluster.id_of(node).filter(|_| is_rotten) {
-            Some(id) => self.cluster.losses.rotten.insert(dir.to_owned(), id),
-            None => self.cluster.losses.rotten.remove(dir),
+        let Some(id) = self.cluster.id_of(node) else {
+            return;
+        };
+        self.note_mishandled(id, |it| it == dir);
+        match is_rotten {
+            true => self.cluster.losses.rotten.insert(dir.to_owned(), id),
+            false => self.cluster.losses.rotten.remove(dir),
         };
     }
 
     /// Whether the partition in this directory has no leader because its last one was mishandled.
     pub(crate) fn awaits_mishandled_leader(&self, dir: &str) -> bool {
-        let was_mishandled =
-            |id: &i32| self.cluster.server(*id).is_some_and(|it| it.was_mishandled);
+        let was_mishandled = |id: &i32| self.cluster.losses.is_mishandled(dir, *id);
         self.partitions.values().any(|(name, it)| {
             name == dir && it.last_known_elr.iter().chain(&it.isr).any(was_mishandled)
         })
@@ -110,6 +117,11 @@ impl GroundTruth {
             |id: &i32| *id != now.leader && now.isr.contains(id) && !before.isr.contains(id);
         self.mishandled_members
             .retain(|(name, id)| name != dir || !has_joined(id));
+        // A rotten replica keeps its corrupt records when it rejoins.
+        let losses = &mut self.cluster.losses;
+        if let Some(ids) = losses.mishandled.get_mut(dir) {
+            ids.retain(|id| !has_joined(id) || losses.rotten.get(dir) == Some(id));
+        }
     }
 
     /// Whether an operator changed this replica's disk while it was in the ISR or the ELR, and it

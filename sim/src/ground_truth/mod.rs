@@ -106,12 +106,19 @@ struct Server {
     node: Node,
     /// Weak, so that observation does not keep an ended process alive.
     broker: Weak<Broker<SimIo>>,
-    /// Whether its disk was ever replaced.
-    was_wiped: bool,
-    /// Whether an operator has changed its disk while other nodes held its records.
-    was_mishandled: bool,
+    /// What it may have forgotten, if its disk was ever replaced.
+    wipe: Option<Wipe>,
     clock: retention::Clocks,
     syncs: background_sync::Watch,
+}
+
+/// The promises of a replaced disk. The node must keep all later ones.
+#[derive(Clone, Copy)]
+struct Wipe {
+    /// The end of the longest metadata log that it can have acknowledged.
+    metadata_end: i64,
+    /// The epoch of its last vote.
+    voted_in: Option<i32>,
 }
 
 impl Server {
@@ -231,8 +238,7 @@ impl GroundTruth {
         let server = |node| Server {
             node,
             broker: Weak::new(),
-            was_wiped: false,
-            was_mishandled: false,
+            wipe: None,
             clock: retention::Clocks::default(),
             syncs: background_sync::Watch::default(),
         };
@@ -311,11 +317,16 @@ impl GroundTruth {
 
     /// A server's disk was replaced.
     pub(crate) fn on_wiped(&mut self, node: NodeId) {
+        let Some(id) = self.cluster.id_of(node) else {
+            return;
+        };
+        self.commits.on_wiped(id);
+        let wipe = Wipe {
+            metadata_end: self.commits.longest_metadata_log(&self.cluster),
+            voted_in: self.votes.last_epoch_of(id),
+        };
         if let Some(server) = self.server_mut(node) {
-            server.was_wiped = true;
-        }
-        if let Some(id) = self.cluster.id_of(node) {
-            self.commits.on_wiped(id);
+            server.wipe = Some(wipe);
         }
     }
 
@@ -363,7 +374,7 @@ impl GroundTruth {
     /// Whether it is correct that the partition in this directory waits for an unclean election:
     /// a replaced disk had a replica, and no other replica is in the ISR or the ELR.
     pub(crate) fn needs_unclean_election(&self, dir: &str) -> bool {
-        let was_wiped = |id: &i32| self.cluster.server(*id).is_some_and(|it| it.was_wiped);
+        let was_wiped = |id: &i32| self.cluster.server(*id).is_some_and(|it| it.wipe.is_some());
         let mut partitions = self.partitions.iter().filter(|(_, (name, _))| name == dir);
         partitions.any(|(_, (_, partition))| {
             let mut candidates = (partition.isr.iter()).chain(&partition.eligible_leader_replicas);
@@ -540,17 +551,13 @@ impl GroundTruth {
             self.commits.check_metadata(cluster);
         }
         for (dir, start) in &changes.deletions {
-            premature_claim::on_deleted(cluster, partitions, dir, *start);
+            premature_claim::on_deleted(cluster, (&self.commits, partitions), dir, *start);
         }
     }
 
     fn check_logs(&mut self, id: i32, replicas: &[Handle]) {
-        let Some((node, was_mishandled)) = self
-            .cluster
-            .server(id)
-            .filter(|_| !replicas.is_empty())
-            .map(|it| (it.node.clone(), it.was_mishandled))
-        else {
+        let server = self.cluster.server(id).filter(|_| !replicas.is_empty());
+        let Some(node) = server.map(|it| it.node.clone()) else {
             return;
         };
         let now = self.cluster.clock.now();
@@ -568,7 +575,6 @@ impl GroundTruth {
             (&self.cluster, &self.partitions),
             replicas,
             (id, node.disk()),
-            was_mishandled,
         ) {
             self.cluster.report(wrong_compaction::NAME, id, detail);
         }

@@ -49,7 +49,12 @@ fn starts_segment(cluster: &Cluster, id: i32, dir: &str, offset: i64) -> bool {
 }
 
 /// Checks a DeleteRecords response (KIP-107).
-pub(super) fn on_deleted(cluster: &mut Cluster, partitions: &Partitions, dir: &str, start: i64) {
+pub(super) fn on_deleted(
+    cluster: &mut Cluster,
+    (commits, partitions): (&Commits, &Partitions),
+    dir: &str,
+    start: i64,
+) {
     let Some((key, (_, partition))) = partitions
         .iter()
         .find(|(_, (name, _))| name == dir && cluster.losses.is_intact(dir))
@@ -63,7 +68,8 @@ pub(super) fn on_deleted(cluster: &mut Cluster, partitions: &Partitions, dir: &s
         let mut logs = broker.storage.iter().into_iter();
         let log = logs.find(|log| (log.topic_id(), log.name().partition) == *key);
         let own = log.and_then(|log| log.offsets_if_open());
-        let was_wiped = cluster.server(id).is_some_and(|it| it.was_wiped);
+        let was_wiped =
+            commits.is_excused(*key, id) && cluster.server(id).is_some_and(|it| it.wipe.is_some());
         comparisons::add(NAME, (own.is_some() && !was_wiped).into());
         if let Some(own) = own.filter(|own| own.log_start < start && !was_wiped) {
             let detail = format!(

@@ -131,7 +131,7 @@ pub(super) fn check_earliest_offset(
     handle.maximal_isr()?;
     cluster.scenario.fixed_retention(&handle.name().topic)?;
     let dir = handle.name().to_string();
-    if cluster.server(id)?.was_mishandled || cluster.deletions.get(&dir) >= Some(&earliest) {
+    if cluster.losses.is_mishandled(&dir, id) || cluster.deletions.get(&dir) >= Some(&earliest) {
         return None;
     }
     let detail = format!(
@@ -149,7 +149,9 @@ fn check_deletion(
     size: i64,
 ) -> Option<()> {
     let (ms, bytes) = cluster.scenario.fixed_retention(topic_of(dir))?;
-    let server = cluster.server(id).filter(|it| !it.was_mishandled)?;
+    let server = cluster
+        .server(id)
+        .filter(|_| !cluster.losses.is_mishandled(dir, id))?;
     let requested = cluster.deletions.get(dir);
     let deleted = &deleted[deleted.partition_point(|it| Some(&it.0) < requested)..];
     // With both limits, the size may account for all segments but the last.

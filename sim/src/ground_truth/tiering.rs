@@ -542,7 +542,9 @@ impl GroundTruth {
 
     /// Work that tiered storage has left on an idle cluster.
     pub(crate) fn unfinished_tiering(&self, store: &MemoryStore) -> Option<Violation> {
-        let lagging = self.tiers.logs.iter().find_map(|(key, log)| {
+        let logs = self.tiers.logs.iter();
+        let mut intact = logs.filter(|it| !self.cluster.losses.is_destroyed(&it.1.dir));
+        let lagging = intact.find_map(|(key, log)| {
             let leader = self.cluster.server(self.partitions.get(key)?.1.leader)?;
             comparisons::count(UNFINISHED_TIERING.0);
             let mut bases = Vec::new();

@@ -2,7 +2,7 @@
 //!
 //! Each record and each offset commit of a transaction holds the transaction's name in brackets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Finding, wrong_compaction::Models};
 use crate::{
@@ -43,14 +43,23 @@ pub(crate) enum Intent {
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     intents: BTreeMap<String, Intent>,
-    /// Every transactional id, with the number of its requests that may still arrive and end a
+    /// Every transactional id, with the numbers of its requests that may still arrive and end a
     /// later transaction.
-    pub(crate) unanswered: BTreeMap<String, u32>,
+    pub(crate) unanswered: BTreeMap<String, BTreeSet<u64>>,
+    requests: u64,
 }
 
 impl Ledger {
     pub(crate) fn record(&mut self, name: &str, intent: Intent) {
         self.intents.insert(name.to_owned(), intent);
+    }
+
+    /// Adds a request to [`Self::unanswered`], and returns its number.
+    pub(crate) fn on_unfenced_request(&mut self, id: &str) -> u64 {
+        self.requests += 1;
+        let requests = self.unanswered.entry(id.to_owned()).or_default();
+        requests.insert(self.requests);
+        self.requests
     }
 
     /// Checks the metadata of an offset that OffsetFetch has returned.

@@ -296,7 +296,6 @@ impl Models {
         (cluster, partitions): (&Cluster, &Partitions),
         replicas: &[Handle],
         (id, disk): (i32, &DiskDevice),
-        was_mishandled: bool,
     ) -> Result<(), String> {
         let now = cluster.recorder.lock().last_at();
         for handle in replicas {
@@ -309,7 +308,7 @@ impl Models {
             };
             // The fault has removed these records. The replica is checked again once it has
             // fetched them, or at once if it fails to notice.
-            if was_mishandled && handle.first_lost_offset().is_some() {
+            if handle.first_lost_offset().is_some() && cluster.losses.is_mishandled(dir, id) {
                 continue;
             }
             let Some(history) = history_of(&cluster.losses, partitions, id, handle) else {

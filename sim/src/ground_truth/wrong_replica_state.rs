@@ -63,6 +63,16 @@ impl GroundTruth {
         epochs.next().filter(|first| epochs.all(|it| it == *first))
     }
 
+    /// The [agreed](Self::agreed_epoch) leader epoch, and the earliest offset of that leader.
+    pub(crate) fn leader_start(&self, topic: &str, index: i32) -> Option<(i32, i64)> {
+        let name = TopicPartition::new(topic, index);
+        let leader = (1..)
+            .take(self.cluster.servers.len())
+            .filter_map(|id| self.cluster.running(id)?.storage.get(&name))
+            .find(|it| it.maximal_isr().is_some())?;
+        Some((self.agreed_epoch(topic, index)?, leader.earliest_offset()?))
+    }
+
     /// Compares every replica now, however little it has changed.
     pub(crate) fn check_all_replicas(&mut self) {
         self.compared.clear();
@@ -215,7 +225,7 @@ fn compare(
             may_expire,
         )?;
     }
-    if log.is_compacted {
+    if log.is_compacted && end < log.end {
         // A follower never sees the transactions and epochs that its leader has cleaned away.
         return Ok(());
     }
@@ -226,7 +236,11 @@ fn compare(
             offsets.last_stable
         ));
     }
-    let retained = log.within(offsets.log_start.max(log.start)..end);
+    let mut retained = log.within(offsets.log_start.max(log.start)..end);
+    if log.is_compacted {
+        // Only the last batch is sure to remain.
+        retained = &retained[retained.len().saturating_sub(1)..];
+    }
     for run in retained.chunk_by(|a, b| a.partition_leader_epoch == b.partition_leader_epoch) {
         for offset in [run[0].base_offset, run[run.len() - 1].last_offset()] {
             let (known, epoch) = (handle.epoch_of(offset), run[0].partition_leader_epoch);

@@ -124,7 +124,7 @@ impl Harness {
             }
             self.read_files(&partition);
         }
-        if matches!(pass, ReadPass::Final) && has_probes && !self.expects_damage() {
+        if matches!(pass, ReadPass::Final) && has_probes {
             self.check_pipelining(&mut raw).await;
         }
         for partition in self.own_topics().partitions() {
@@ -337,7 +337,11 @@ impl Harness {
     /// Checks that pipelined requests are all answered in order, without further requests to wake
     /// the broker.
     async fn check_pipelining(&self, raw: &mut RawClient) {
-        let Some(partition) = self.partitions().into_iter().next() else {
+        let Some(partition) = self
+            .partitions()
+            .into_iter()
+            .find(|it| !self.is_destroyed(it))
+        else {
             return;
         };
         for _ in 0..PIPELINE_ATTEMPTS {

@@ -8,11 +8,16 @@ use super::harness::Harness;
 use crate::{
     ground_truth,
     io::SimIo,
-    workload::groups::{sharer, streamer, subscriber},
+    workload::{
+        groups::{sharer, streamer, subscriber},
+        operator,
+        raw::RawClient,
+    },
 };
 
 /// Covers the sessions of killed members, and a lock timeout for each delivery of a record.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(90);
+const UPGRADE_BACKOFF: Duration = Duration::from_millis(200);
 
 impl Harness {
     /// Configures the share group. A broker that knows a topic created afterwards knows this too.
@@ -35,6 +40,24 @@ impl Harness {
                     sharer::GROUP
                 ));
             }
+        }
+    }
+
+    /// Completes the upgrade of an older release, which lacks the features of the newer groups.
+    pub(super) async fn enable_groups(&self) {
+        if self.scenario().cluster.release.is_none() || self.scenario().queue_topic().is_none() {
+            return;
+        }
+        let upgrade = async {
+            let mut raw = RawClient::new(self.checker_node().start(), self.bootstrap());
+            while !operator::upgrade_all(&mut raw).await {
+                self.world().clock().sleep(UPGRADE_BACKOFF).await;
+            }
+        };
+        if !self.with_timeout(COMPLETION_TIMEOUT, upgrade).await {
+            self.report_stuck(format!(
+                "the features cannot be upgraded within {COMPLETION_TIMEOUT:?}"
+            ));
         }
     }
 

@@ -38,8 +38,12 @@ const PRODUCE_DELAY: Duration = Duration::from_millis(500);
 const CONFIG_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Harness {
+    /// A partition that is not damaged, unless all are.
     pub(super) fn any_partition(&self, label: &str) -> TopicPartition {
-        let partitions = self.partitions();
+        let mut partitions = self.partitions();
+        if !partitions.iter().all(|it| self.is_destroyed(it)) {
+            partitions.retain(|it| !self.is_destroyed(it));
+        }
         let mut random = self.world().random(label);
         partitions[random.index(partitions.len())].clone()
     }

@@ -21,7 +21,7 @@ impl Harness {
     /// Waits until each broker has no directories except those of its replicas. Reports a violation
     /// on timeout.
     pub(super) async fn check_no_orphaned_dirs(&self) {
-        if self.expects_damage() {
+        if self.has_shared_damage() {
             // The metadata may have lost topics.
             return;
         }

@@ -14,7 +14,7 @@ impl Harness {
     /// Waits for the uploads, and for the deletions that `overdue_deletion` expects of a single
     /// node. As in Kafka, a tiered log keeps even an expired segment until it is uploaded.
     pub(super) async fn wait_for_tiering(&self) {
-        if !self.scenario().has_tiered_storage() || self.expects_damage() {
+        if !self.scenario().has_tiered_storage() || self.has_shared_damage() {
             return;
         }
         let mut topics = self.scenario().topics.iter();

@@ -8,6 +8,7 @@ use super::harness::Harness;
 use crate::{
     event::{NodeId, TopicPartition},
     ground_truth,
+    settings::{QUEUE, TABLE},
     workload::{
         model_reader::ModelClient,
         transactional::{self, TransactionPlan},
@@ -34,6 +35,7 @@ impl Harness {
             transactional_id: node_name.to_owned(),
             levels: scenario.cluster.levels().unwrap_or_default(),
             is_fault_free: self.is_undisturbed(),
+            duration: scenario.workload.duration.0,
         }
     }
 
@@ -73,11 +75,15 @@ impl Harness {
             partitions: Vec::new(),
             rack: None,
         };
+        let topic = match self.scenario().transaction_topics().is_empty() {
+            true => QUEUE,
+            false => TABLE,
+        };
         join_all(
             ids.flatten()
                 .unwrap_or_default()
                 .into_keys()
-                .map(|id| transactional::commit_once(&client, id, timeout)),
+                .map(|id| transactional::commit_once(&client, (id, topic), timeout)),
         )
         .await;
         if !self.wait_for_transactions(false).await {

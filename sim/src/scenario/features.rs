@@ -12,7 +12,7 @@ const MANY_PARTITIONS: i32 = 50;
 impl Scenario {
     pub(super) fn add_independent_features(&mut self, seed: u64) {
         let random = &mut SimRandom::new(seed, "independent features");
-        if self.queue_topic().is_none() && self.cluster.release.is_none() && random.chance(1, 12) {
+        if self.queue_topic().is_none() && random.chance(1, 12) {
             self.add_modern_groups(random);
         }
         self.workload.transactional_sharers = self.workload.sharers > 0 && random.chance(1, 2);
@@ -76,6 +76,8 @@ impl Scenario {
         if !self.expect.idle_checks && random.chance(1, 15) {
             self.topics[0].partitions = MANY_PARTITIONS;
             self.workload.pause_max = self.workload.pause_max.max(millis(500));
+        } else if self.workload.members > 0 && random.chance(1, 10) {
+            self.expect.idle_checks = true;
         }
     }
 
@@ -208,6 +210,7 @@ mod tests {
                 it.workload.keyed_clients > 0,
                 it.has_tiered_storage(),
                 it.cluster.secured,
+                it.cluster.release.is_some(),
                 it.defers_syncs("events"),
                 it.topics[0].partitions == MANY_PARTITIONS,
             ]

@@ -23,8 +23,6 @@ impl Scenario {
     }
 
     pub(super) fn add_modern_groups(&mut self, random: &mut SimRandom) {
-        // Older releases lack the features.
-        self.cluster.release = None;
         let workload = &mut self.workload;
         (workload.subscribers, workload.sharers, workload.streamers) = random.pick(&[
             (3, 0, 0),

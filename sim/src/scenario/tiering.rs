@@ -104,6 +104,7 @@ impl Scenario {
             at += turn;
         }
         scenario.workload.duration = millis(at + 2_000);
+        scenario.workload.inspectors = random.chance(1, 2).into();
         Some(scenario)
     }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::select;
-use ottla_client::{IsolationLevel, OffsetSpec, TopicPartition, admin::Admin};
+use ottla_client::{IsolationLevel, OffsetAndTimestamp, OffsetSpec, TopicPartition, admin::Admin};
 use ottla_io::Clock as _;
 use tokio::sync::watch;
 
@@ -17,6 +17,7 @@ use crate::{
     ground_truth::{self, CommittedLog, Tier},
     io::SimIo,
     random::SimRandom,
+    settings::OFFSETS,
 };
 
 const WRONG_OFFSET: &str = "wrong_listed_offset";
@@ -30,6 +31,8 @@ pub(crate) const INVARIANT: (&str, &str) = (
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
+
+const INTERNAL_TOPICS: [&str; 3] = [OFFSETS, "__transaction_state", "__share_group_state"];
 
 /// Runs until `stop` is set.
 pub(crate) async fn run(
@@ -77,6 +80,21 @@ fn with_log<T>(
     ground_truth::with(|it| it.committed_log(&partition.to_string(), history?).map(read))?
 }
 
+/// A partition of the workload, or one of an internal topic that exists.
+fn any_partition(client: &ModelClient, random: &mut SimRandom) -> TopicPartition {
+    let internal = TopicPartition::new(random.pick(&INTERNAL_TOPICS), random.pick(&[0, 1]));
+    if random.chance(1, 5) && with_log(&internal, Some(0), |_| ()).is_some() {
+        return internal;
+    }
+    let partition = &client.partitions[random.index(client.partitions.len())];
+    TopicPartition::new(partition.name(), partition.partition)
+}
+
+/// The leader epoch, and the earliest offset of the leader.
+fn leader_start(partition: &TopicPartition) -> Option<(i32, i64)> {
+    ground_truth::with(|it| it.leader_start(&partition.topic, partition.partition))?
+}
+
 async fn list_offsets(client: &ModelClient, admin: &Admin<SimIo>, random: &mut SimRandom) {
     let isolation = random.pick(&[
         IsolationLevel::ReadCommitted,
@@ -88,12 +106,11 @@ async fn list_offsets(client: &ModelClient, admin: &Admin<SimIo>, random: &mut S
     };
     let (mut request, mut ends) = (BTreeMap::new(), BTreeMap::new());
     for _ in 0..random.within(1..=4) {
-        let partition = &client.partitions[random.index(client.partitions.len())];
-        let partition = TopicPartition::new(partition.name(), partition.partition);
-        let history = served_history(&partition);
+        let partition = any_partition(client, random);
+        let (history, start) = (served_history(&partition), leader_start(&partition));
         // A wrong bound shows next to a batch's timestamp.
         let time = with_log(&partition, history, |log| {
-            ends.insert(partition.clone(), (history, end_of(log)));
+            ends.insert(partition.clone(), (history, start, end_of(log)));
             log.batch_at(random.within(0..=log.end.unsigned_abs()).cast_signed())
                 .map(|it| it.max_timestamp)
         });
@@ -112,19 +129,17 @@ async fn list_offsets(client: &ModelClient, admin: &Admin<SimIo>, random: &mut S
         );
     }
     for (partition, found) in admin.list_offsets(&request, isolation).await {
-        let (Ok(found), Some(&(history, before)), spec) =
+        let (Ok(found), Some(&(history, start, before)), spec) =
             (found, ends.get(&partition), request[&partition])
         else {
             continue;
         };
+        // Another leader may have deleted less.
+        let epoch = leader_start(&partition).map(|it| it.0);
+        let start = start.filter(|it| Some(it.0) == epoch).map_or(0, |it| it.1);
         let error = with_log(&partition, history, |log| {
             comparisons::count(WRONG_OFFSET);
-            find_error(
-                log,
-                spec,
-                (before, end_of(log)),
-                (found.offset, found.timestamp),
-            )
+            find_error(log, spec, (start, before, end_of(log)), found)
         });
         if let Some(error) = error.flatten() {
             client.report(
@@ -137,17 +152,18 @@ async fn list_offsets(client: &ModelClient, admin: &Admin<SimIo>, random: &mut S
     }
 }
 
-/// `before` and `after` are the ends of the visible log at the request and at the response.
+/// `start` and `before` bound the visible log at the request. It ends at `after` at the response.
 fn find_error(
     log: &CommittedLog,
     spec: OffsetSpec,
-    (before, after): (i64, i64),
-    (offset, timestamp): (i64, i64),
+    (start, before, after): (i64, i64, i64),
+    found: OffsetAndTimestamp,
 ) -> Option<String> {
+    let (offset, timestamp) = (found.offset, found.timestamp);
     let (least, earlier) = match spec {
         OffsetSpec::Earliest => {
-            return (!(0..=log.start).contains(&offset))
-                .then(|| format!("no replica starts after {}", log.start));
+            return (!(start..=log.start).contains(&offset))
+                .then(|| format!("the start went from {start} to at most {}", log.start));
         }
         OffsetSpec::Latest => {
             return (!(before..=after.max(log.start)).contains(&offset))
@@ -168,6 +184,10 @@ fn find_error(
             .is_none_or(|it| offset >= after || it.max_timestamp < timestamp)
     {
         return Some(format!("no such record is visible below offset {after}"));
+    }
+    let epoch = log.batch_at(offset).map(|it| it.partition_leader_epoch);
+    if let Some(epoch) = epoch.filter(|it| *it != found.leader_epoch) {
+        return Some(format!("that record has leader epoch {epoch}"));
     }
     let mut skipped = log
         .within(log.start..earlier)

@@ -70,6 +70,17 @@ async fn raise_min_isr(
     drop(admin.alter_configs(&resource, &[original], false).await);
 }
 
+/// Raises every feature to its latest level. Returns false if a request fails.
+pub(crate) async fn upgrade_all(raw: &mut RawClient) -> bool {
+    for feature in &FINALIZED {
+        let upgraded = raw.upgrade_feature(feature.name, feature.default_level);
+        if upgraded.await.is_err() {
+            return false;
+        }
+    }
+    true
+}
+
 /// Raises one feature that is below its latest level.
 async fn upgrade(raw: &mut RawClient, random: &mut SimRandom) -> Option<()> {
     let finalized = raw.feature_levels().await.ok()?;

@@ -67,6 +67,7 @@ impl Harness {
             return false;
         }
         self.wait_for_full_isr().await;
+        self.enable_groups().await;
         if self.inner.scenario.workload.members > 1 {
             self.kill_member_permanently();
             self.maybe_restart_first_broker().await;
@@ -93,7 +94,7 @@ impl Harness {
         if self.inner.scenario.workload.members > 0 {
             self.wait_for_group_to_catch_up().await;
         }
-        if !self.expects_damage() {
+        if !self.has_shared_damage() {
             self.check_idle_cluster().await;
         } else if self.scenario().write_restriction().is_none() {
             self.write_to_every_partition().await;
@@ -133,7 +134,10 @@ impl Harness {
         }
         // A leader change would delay the probes.
         self.wait_for_reassignments().await;
-        if !self.partitions().is_empty() && self.partitions() == self.unkeyed_partitions() {
+        let partitions = self.partitions();
+        if partitions == self.unkeyed_partitions()
+            && !partitions.iter().all(|it| self.is_destroyed(it))
+        {
             self.probe_fetch_wakeup().await;
             self.probe_config_change().await;
         }

@@ -245,6 +245,12 @@ impl Harness {
         self.inner.scenario.expect.damaged
     }
 
+    /// Whether a fault has destroyed metadata, or records of an internal topic.
+    pub(super) fn has_shared_damage(&self) -> bool {
+        self.expects_damage()
+            && ground_truth::with(|it| it.losses().has_shared_damage()) != Some(false)
+    }
+
     /// Whether a fault may have destroyed durable data of this partition.
     pub(super) fn is_destroyed(&self, partition: &impl ToString) -> bool {
         self.expects_damage()
@@ -542,9 +548,7 @@ impl Harness {
     /// Reports an operation that needs no damaged partition. Only damage to the metadata or to an
     /// internal topic can excuse it.
     pub(super) fn report_stuck(&self, text: String) {
-        if self.expects_damage()
-            && ground_truth::with(|it| it.losses().has_shared_damage()) == Some(false)
-        {
+        if self.expects_damage() && !self.has_shared_damage() {
             return self
                 .world()
                 .recorder()

@@ -19,7 +19,7 @@ use crate::{
     probes,
     random::SimRandom,
     settings::{LOCK_DURATION, QUEUE, QUEUE_PARTITIONS},
-    workload::producer::short_timeouts,
+    workload::{producer::short_timeouts, transactional},
 };
 
 pub(crate) const GROUP: &str = "sharers";
@@ -60,6 +60,7 @@ pub(crate) async fn run(own: GroupClient, mut random: SimRandom, stop: watch::Re
 
 /// Commits and aborts transactions until the faults end, or the producer is unusable.
 async fn transact(own: &GroupClient, random: &mut SimRandom) -> Result<(), TransactionError> {
+    transactional::register(&own.holder.0);
     let builder = Producer::builder(own.client.io.clone(), [&own.client.bootstrap])
         .client(short_timeouts("sharer"));
     let mut producer = builder

@@ -17,7 +17,7 @@ use super::{
 use crate::{ground_truth, workload::raw::RawClient};
 
 impl Tenant {
-    fn may_join(&self) -> bool {
+    pub(super) fn may_join(&self) -> bool {
         self.model
             .allows(Operation::READ, ResourceType::GROUP, GROUP)
     }
@@ -30,7 +30,7 @@ impl Tenant {
         )
     }
 
-    fn may_on_topic(&self, operation: Operation) -> bool {
+    pub(super) fn may_on_topic(&self, operation: Operation) -> bool {
         self.model
             .allows(operation, ResourceType::TOPIC, &self.plan.topic)
     }

@@ -4,6 +4,7 @@
 //! change, so its decisions must equal the model's. If the result of a request is unknown, the
 //! request may still take effect, so the tenant abandons that user and continues with a new one.
 
+mod administration;
 mod coordinators;
 mod model;
 mod probes;

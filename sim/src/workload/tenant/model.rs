@@ -41,7 +41,9 @@ impl Model {
         ];
         !has(Permission::DENY, &[operation, Operation::ALL])
             && (has(Permission::ALLOW, &[operation, Operation::ALL])
-                || operation == Operation::DESCRIBE && has(Permission::ALLOW, &implying))
+                || operation == Operation::DESCRIBE && has(Permission::ALLOW, &implying)
+                || operation == Operation::DESCRIBE_CONFIGS
+                    && has(Permission::ALLOW, &[Operation::ALTER_CONFIGS]))
     }
 
     /// An ACL that applies to one of the tenant's resources, or nearly does.
@@ -87,6 +89,8 @@ impl Model {
                 Operation::DELETE,
                 Operation::ALTER,
                 Operation::DESCRIBE,
+                Operation::ALTER_CONFIGS,
+                Operation::DESCRIBE_CONFIGS,
             ]),
             permission: match random.chance(1, 4) {
                 true => Permission::DENY,

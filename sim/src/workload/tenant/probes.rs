@@ -36,6 +36,8 @@ impl Tenant {
         self.compare("Heartbeat", self.heartbeat(session).await)?;
         self.probe_transactions(session).await?;
         self.probe_groups(session).await?;
+        self.probe_offsets(session).await?;
+        self.probe_topic(session).await?;
         self.compare("CreateTopics", self.create_topic(session).await)?;
         self.compare("DeleteTopics", self.delete_topic(session).await)?;
         self.compare("CreateAcls", self.grant_everything(session).await)

@@ -15,7 +15,7 @@ use crate::{
     settings::TABLE,
     workload::transactional::{
         messages::{Message, Step},
-        record,
+        record, register,
     },
 };
 
@@ -47,6 +47,7 @@ impl Tenant {
             step: Step::Init(false),
         };
         let mut session = None;
+        register(&id);
         record(&id, Intent::NoCommit);
         message.producer = self.send(&mut session, &message).await?;
         let mut batch = BatchBuilder::new()

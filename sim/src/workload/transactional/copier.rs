@@ -13,7 +13,7 @@ use ottla_core::metadata::features::GROUP_VERSION;
 use ottla_io::Clock as _;
 use tokio::sync::watch;
 
-use super::{TIMEOUT, TransactionPlan, record};
+use super::{FAILED, TIMEOUT, TransactionPlan, record};
 use crate::{
     ground_truth::Intent,
     io::SimIo,
@@ -30,7 +30,9 @@ struct Copier {
 
 /// Runs until `stop` is set.
 pub(crate) async fn run(plan: TransactionPlan, random: SimRandom, mut stop: watch::Receiver<bool>) {
-    super::unanswered(&plan.transactional_id, |_| ());
+    super::register(&plan.transactional_id);
+    let io = plan.client.io.clone();
+    let undisturbed_until = io.now().monotonic.after(plan.duration);
     let mut copier = Copier {
         plan,
         random,
@@ -38,13 +40,14 @@ pub(crate) async fn run(plan: TransactionPlan, random: SimRandom, mut stop: watc
     };
     let copies = async {
         loop {
-            drop(copier.session().await);
-            copier
-                .plan
-                .client
-                .io
-                .sleep(Duration::from_millis(100))
-                .await;
+            if let Err(error) = copier.session().await
+                && copier.plan.is_fault_free
+                && io.now().monotonic < undisturbed_until
+            {
+                let detail = format!("{}: {error}", copier.plan.transactional_id);
+                copier.plan.client.report(FAILED, detail);
+            }
+            io.sleep(Duration::from_millis(100)).await;
         }
     };
     select(Box::pin(copies), Box::pin(stop.wait_for(|stop| *stop))).await;

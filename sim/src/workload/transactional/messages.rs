@@ -20,6 +20,7 @@ use ottla_wire::{
 use super::{TIMEOUT, unanswered};
 use crate::{
     event::TopicPartition,
+    ground_truth,
     settings::INPUT,
     workload::{
         model_reader::ModelClient,
@@ -146,11 +147,15 @@ impl Message {
                     self.step,
                     Step::End(_) | Step::AddPartitions(_) | Step::AddOffsets
                 );
-        unanswered(&self.id, |it| *it += u32::from(is_unfenced));
+        let number = is_unfenced
+            .then(|| ground_truth::with(|it| it.ledger.on_unfenced_request(&self.id)))
+            .flatten();
         let sent_before = raw.requests_sent();
         let response = self.send_once(raw).await;
         let is_over = response.is_ok() || raw.requests_sent() == sent_before;
-        unanswered(&self.id, |it| *it -= u32::from(is_unfenced && is_over));
+        if let Some(number) = number.filter(|_| is_over) {
+            unanswered(&self.id, |it| it.remove(&number));
+        }
         response
     }
 

@@ -5,7 +5,7 @@ pub(super) mod messages;
 mod offset_reader;
 pub(crate) mod transactor;
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use ottla_client::producer::{Producer, Record, TransactionError};
 use ottla_core::metadata::features::Levels;
@@ -36,6 +36,8 @@ pub(crate) struct TransactionPlan {
     /// The feature levels with which the cluster was formatted.
     pub(crate) levels: Levels,
     pub(crate) is_fault_free: bool,
+    /// How long the workload runs before the final checks, which may restart a broker.
+    pub(crate) duration: Duration,
 }
 
 impl TransactionPlan {
@@ -68,13 +70,22 @@ pub(super) fn record(name: &str, intent: Intent) {
     ground_truth::with(|it| it.ledger.record(name, intent));
 }
 
-/// Registers a transactional id, and gives access to the number of its unanswered requests.
-fn unanswered<T>(id: &str, update: impl FnOnce(&mut u32) -> T) -> Option<T> {
+/// Registers a transactional id, and gives access to its unanswered requests.
+fn unanswered<T>(id: &str, update: impl FnOnce(&mut BTreeSet<u64>) -> T) -> Option<T> {
     ground_truth::with(|it| update(it.ledger.unanswered.entry(id.to_owned()).or_default()))
 }
 
+/// Requires this transactional id to commit after the faults.
+pub(super) fn register(id: &str) {
+    unanswered(id, |_| ());
+}
+
 /// Commits one transaction as a new producer with this id. The faults must have ended.
-pub(crate) async fn commit_once(client: &ModelClient, id: String, timeout: Duration) {
+pub(crate) async fn commit_once(
+    client: &ModelClient,
+    (id, topic): (String, &str),
+    timeout: Duration,
+) {
     let name = format!("last-{id}-{}", client.number);
     let transact = async {
         let builder = Producer::builder(client.io.clone(), [&client.bootstrap])
@@ -82,7 +93,7 @@ pub(crate) async fn commit_once(client: &ModelClient, id: String, timeout: Durat
         let mut producer = builder.transactional(id.as_str(), timeout).await?;
         producer
             .send(
-                Record::to(TABLE)
+                Record::to(topic)
                     .key(id.clone())
                     .value(format!("[txn {name}]")),
             )
@@ -92,7 +103,9 @@ pub(crate) async fn commit_once(client: &ModelClient, id: String, timeout: Durat
     };
     comparisons::count(FAILED);
     match transact.await {
-        Ok(()) => record(&name, Intent::Committed(1)),
+        Ok(()) if topic == TABLE => record(&name, Intent::Committed(1)),
+        // The other topics have no model of their records.
+        Ok(()) => {}
         Err(error) => client.report(
             FAILED,
             format!("{id} cannot commit after the faults: {error}"),

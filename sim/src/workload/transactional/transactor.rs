@@ -74,7 +74,7 @@ pub(crate) async fn run(plan: TransactionPlan, random: SimRandom, mut stop: watc
                         ErrorCode::RequestTimedOut | ErrorCode::TransactionAbortable
                     )
                 );
-                if plan.is_fault_free || is_fatal && !transactor.may_be_fenced() {
+                if plan.is_fault_free || is_fatal && !transactor.explain_fatal_error() {
                     plan.client.report(
                         FAILED,
                         format!(
@@ -109,12 +109,17 @@ impl Transactor<'_> {
         !self.sender.is_version_2 && self.transactions.is_multiple_of(3)
     }
 
-    /// Whether a timeout, an expired id or a delayed request can have ended the producer.
-    fn may_be_fenced(&self) -> bool {
+    /// Whether a timeout, an expired id or lost records can have ended the producer.
+    fn may_be_expired(&self) -> bool {
         let skew = ground_truth::with(|it| it.clock_spread()).unwrap_or_default();
         self.plan.client.io.now().monotonic.since(self.idle_at) + skew >= TIMEOUT
-            || super::unanswered(&self.sender.id, |it| *it) != Some(0)
             || ground_truth::with(|it| it.has_intact_transactions()) != Some(true)
+    }
+
+    /// Whether a fatal error has a cause. Each delayed request explains only one.
+    fn explain_fatal_error(&self) -> bool {
+        self.may_be_expired()
+            || super::unanswered(&self.sender.id, |it| it.pop_first().is_some()) != Some(false)
     }
 
     fn message(&self, step: Step) -> Message {
@@ -127,7 +132,8 @@ impl Transactor<'_> {
     async fn send(&mut self, step: Step) -> Result<(), RawError> {
         let message = self.message(step);
         self.sent.push(message.clone());
-        comparisons::add(FAILED, (!self.may_be_fenced()).into());
+        let has_no_delayed = super::unanswered(&self.sender.id, |it| it.is_empty()) == Some(true);
+        comparisons::add(FAILED, (has_no_delayed && !self.may_be_expired()).into());
         let sent_at = self.plan.client.io.now().monotonic;
         let next = self.connections.send(&message).await?;
         if matches!(message.step, Step::Init(_) | Step::End(_)) {
