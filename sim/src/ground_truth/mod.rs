@@ -16,6 +16,7 @@ mod metadata_changes;
 mod metadata_snapshot;
 mod minority_leader;
 mod mistakes;
+mod outdated_candidate;
 mod page_caches;
 mod premature_claim;
 mod reassignments;
@@ -24,6 +25,7 @@ mod replay_divergence;
 mod retention;
 mod tiering;
 mod transactions;
+mod unstored_group_state;
 mod wrong_assignment;
 mod wrong_compaction;
 mod wrong_replica_state;
@@ -41,7 +43,7 @@ use ottla::{
 };
 use ottla_core::{metadata::PartitionImage, partition::Offsets};
 use ottla_io::objects::MemoryStore;
-use ottla_wire::Uuid;
+use ottla_wire::{Uuid, messages::ApiKey};
 
 pub(crate) use self::mistakes::MetadataHolders;
 pub(crate) use self::{
@@ -67,7 +69,9 @@ use crate::{
 };
 
 /// The name and the guarantee of each invariant.
-pub(crate) const INVARIANTS: [(&str, &str); 16] = [
+pub(crate) const INVARIANTS: [(&str, &str); 18] = [
+    (outdated_candidate::NAME, outdated_candidate::PROMISE),
+    (unstored_group_state::NAME, unstored_group_state::PROMISE),
     (wrong_replica_state::NAME, wrong_replica_state::PROMISE),
     (incomplete_replica::NAME, incomplete_replica::PROMISE),
     (
@@ -198,7 +202,9 @@ pub(crate) struct GroundTruth {
     mishandled_members: BTreeSet<(String, i32)>,
     commits: incomplete_replica::Commits,
     votes: minority_leader::Votes,
+    candidates: outdated_candidate::Candidates,
     assignments: wrong_assignment::Assignments,
+    stored_groups: unstored_group_state::StoredGroups,
     models: wrong_compaction::Models,
     tiers: tiering::Tiers,
     pub(crate) ledger: transactions::Ledger,
@@ -274,7 +280,9 @@ impl GroundTruth {
             mishandled_members: BTreeSet::new(),
             commits: incomplete_replica::Commits::default(),
             votes: minority_leader::Votes::default(),
+            candidates: outdated_candidate::Candidates::default(),
             assignments: wrong_assignment::Assignments::default(),
+            stored_groups: unstored_group_state::StoredGroups::default(),
         }
     }
 
@@ -426,14 +434,7 @@ impl GroundTruth {
             self.on_newest_image(node, &cache.image());
             self.may_miss_metadata &= self.cluster.running(self.controller.1).is_none();
         }
-        for (connection, is_response, exchange, frame) in std::mem::take(&mut changes.frames) {
-            let wrong = self
-                .assignments
-                .on_frame(connection, is_response, exchange, frame);
-            if let (Some(detail), Some(id)) = (wrong, id) {
-                self.cluster.report(wrong_assignment::NAME, id, detail);
-            }
-        }
+        self.check_frames(id, &mut changes);
         self.note_disk_changes(node, &mut changes);
         if self.cluster.losses.is_damaged {
             return;
@@ -482,6 +483,31 @@ impl GroundTruth {
         let disks = changes.disks.iter();
         let disks: BTreeSet<i32> = disks.filter_map(|it| self.cluster.id_of(it.0)).collect();
         disks.into_iter().for_each(|id| self.check_segments(id));
+    }
+
+    /// Checks the captured requests and responses that server `id`, or else a client, has sent.
+    fn check_frames(&mut self, id: Option<i32>, changes: &mut Changes) {
+        for (connection, is_response, exchange, frame) in changes.frames.drain(..) {
+            let direction = (connection, is_response);
+            let (invariant, wrong) = if exchange.api == ApiKey::SyncGroup {
+                let assignments = &mut self.assignments;
+                let wrong = assignments.on_frame(connection, is_response, exchange, frame);
+                (wrong_assignment::NAME, wrong)
+            } else if exchange.api == ApiKey::Vote {
+                let (candidates, sender) = (&mut self.candidates, (&self.cluster, id));
+                let wrong = candidates.on_frame(sender, direction, exchange, frame);
+                (outdated_candidate::NAME, wrong)
+            } else if self.cluster.losses.are_intact(&[OFFSETS]) {
+                let groups = &mut self.stored_groups;
+                let wrong = groups.on_frame(&self.models, direction, exchange, frame);
+                (unstored_group_state::NAME, wrong)
+            } else {
+                continue;
+            };
+            if let (Some(detail), Some(id)) = (wrong, id) {
+                self.cluster.report(invariant, id, detail);
+            }
+        }
     }
 
     fn note_disk_changes(&mut self, node: NodeId, changes: &mut Changes) {

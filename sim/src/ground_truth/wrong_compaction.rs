@@ -24,7 +24,7 @@ pub(super) const PROMISE: &str = "Every replica of a compacted log, folded by ke
 #[derive(Debug, Default)]
 pub(crate) struct Model {
     pub(crate) log: RecordLog,
-    end: i64,
+    pub(super) end: i64,
     /// When each high watermark was first reached, in nanoseconds.
     committed_at: BTreeMap<i64, u64>,
     /// How long tombstones and markers must stay, in nanoseconds.

@@ -14,8 +14,14 @@ use crate::{probes::Exchange, scenario::ProtocolEvent};
 /// response's correlation id.
 const HEAD_BYTES: [usize; 2] = [12, 8];
 
-/// The API whose frames are kept for the ground truth.
-const CAPTURED_API: ApiKey = ApiKey::SyncGroup;
+/// The APIs whose frames are kept for the ground truth.
+const CAPTURED_APIS: [ApiKey; 5] = [
+    ApiKey::Vote,
+    ApiKey::SyncGroup,
+    ApiKey::ConsumerGroupHeartbeat,
+    ApiKey::ShareGroupHeartbeat,
+    ApiKey::StreamsGroupHeartbeat,
+];
 const CAPTURED_BYTES_MAX: usize = 1 << 16;
 
 /// Requests with acks=0 get no response, so the list of unanswered ones needs a bound.
@@ -26,7 +32,7 @@ const UNANSWERED_MAX: usize = 256;
 pub(super) enum Found {
     /// The head of a frame. The receiver cannot have the whole frame yet.
     Start(ProtocolEvent),
-    /// A whole frame of [`CAPTURED_API`], without its length.
+    /// A whole frame of one of [`CAPTURED_APIS`], without its length.
     Captured(Exchange, Bytes),
 }
 
@@ -110,7 +116,7 @@ impl Frames {
             let exchange = self.unanswered.drain(..=at).next_back()?;
             (exchange, ProtocolEvent::Response(exchange.api))
         };
-        let is_captured = exchange.api == CAPTURED_API && length <= CAPTURED_BYTES_MAX;
+        let is_captured = CAPTURED_APIS.contains(&exchange.api) && length <= CAPTURED_BYTES_MAX;
         direction.captured = is_captured.then_some(exchange);
         Some(event)
     }
@@ -126,10 +132,10 @@ mod tests {
 
     #[test]
     fn messages_are_found_however_the_bytes_are_split() {
-        // A Produce without a response, a Vote, and a SyncGroup.
+        // A Produce without a response, a BeginQuorumEpoch, and a SyncGroup.
         let requests = [
             [0, 0, 0, 9, 0, 0, 0, 1, 7],
-            [0, 52, 0, 2, 0, 0, 0, 2, 7],
+            [0, 53, 0, 1, 0, 0, 0, 2, 7],
             [0, 14, 0, 5, 0, 0, 0, 3, 7],
         ];
         let responses = [frame(&[0, 0, 0, 2]), frame(&[0, 0, 0, 3, 9, 9])].concat();
@@ -150,10 +156,10 @@ mod tests {
             }
             let expected = [
                 Found::Start(ProtocolEvent::Request(ApiKey::Produce)),
-                Found::Start(ProtocolEvent::Request(ApiKey::Vote)),
+                Found::Start(ProtocolEvent::Request(ApiKey::BeginQuorumEpoch)),
                 Found::Start(ProtocolEvent::Request(ApiKey::SyncGroup)),
                 Found::Captured(sync, requests[2].to_vec().into()),
-                Found::Start(ProtocolEvent::Response(ApiKey::Vote)),
+                Found::Start(ProtocolEvent::Response(ApiKey::BeginQuorumEpoch)),
                 Found::Start(ProtocolEvent::Response(ApiKey::SyncGroup)),
                 Found::Captured(sync, vec![0, 0, 0, 3, 9, 9].into()),
             ];

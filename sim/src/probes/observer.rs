@@ -41,7 +41,7 @@ pub(crate) struct Changes {
     pub(crate) recovery_points: Vec<(NodeId, Vec<u8>)>,
     /// The DeleteRecords responses: the partition's directory name and its new log start offset.
     pub(crate) deletions: Vec<(String, i64)>,
-    /// The SyncGroup frames that were sent, each with its connection and whether it is a response.
+    /// The captured frames that were sent, each with its connection and whether it is a response.
     pub(crate) frames: Vec<(u64, bool, Exchange, Bytes)>,
 }
 

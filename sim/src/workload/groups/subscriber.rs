@@ -25,6 +25,8 @@ use crate::{
 };
 
 const GROUP: &str = "subscribers";
+/// Members add this topic to their subscription, and remove it again. Nobody creates it.
+const ABSENT_TOPIC: &str = "absent";
 
 /// The names of the partitions in the ledger.
 pub(crate) fn tasks() -> impl Iterator<Item = String> {
@@ -107,6 +109,10 @@ async fn consume(own: &GroupClient, consumer: &mut Consumer<SimIo>, random: &mut
     while io.now().monotonic < until || ledger(|it| it.is_draining) {
         if consumer.poll(Duration::from_millis(50)).await.is_err() {
             return;
+        }
+        if random.chance(1, 15) && !ledger(|it| it.is_draining) {
+            let topics = random.pick(&[&[QUEUE][..], &[QUEUE, ABSENT_TOPIC]]);
+            drop(consumer.subscribe(topics.iter().copied()));
         }
         // A slow member is late with its revocations.
         for _ in 0..random.pick(&[1, 1, 1, 1, 1, 6]) {
