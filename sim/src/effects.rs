@@ -2,7 +2,7 @@
 //!
 //! An effect belongs to the fault whose future reports it. Effects are no part of the history.
 
-use std::{cell::RefCell, collections::BTreeMap, fmt};
+use std::{cell::RefCell, collections::BTreeMap, fmt, time::Duration};
 
 use crate::cause::{self, CauseId};
 
@@ -17,7 +17,16 @@ pub(crate) struct Effect {
     pub(crate) affected: BTreeMap<&'static str, u64>,
     /// Why it was not injected.
     pub(crate) skipped: Option<Skipped>,
+    /// The virtual times of its `at` and of its injection. It waits for a trigger, or for the
+    /// restart of its node.
+    due: u64,
+    injected: Option<u64>,
+    /// A part of it that did not happen.
+    pub(crate) shortfall: Option<String>,
 }
+
+/// A shorter delay of a fault is not reported.
+const DELAY_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Skipped {
@@ -34,6 +43,10 @@ impl fmt::Display for Effect {
             .iter()
             .map(|(unit, count)| format!("{count} {unit}{}", if *count == 1 { "" } else { "s" }));
         write!(f, "{} ", self.fault)?;
+        let delay = Duration::from_nanos(self.injected.map_or(0, |it| it - self.due));
+        if delay >= DELAY_MIN {
+            write!(f, "began {delay:.1?} later, and ")?;
+        }
         match self.skipped {
             Some(Skipped::UnfiredTrigger) => f.write_str("was not triggered"),
             Some(Skipped::NoTarget) => f.write_str("had no target"),
@@ -41,7 +54,10 @@ impl fmt::Display for Effect {
             Some(Skipped::LastCache) => f.write_str("had no effect: another broker had lost its page cache, and had not caught up"),
             None if self.affected.is_empty() => f.write_str("had no effect"),
             None => write!(f, "affected {}", Vec::from_iter(counts).join(", ")),
-        }
+        }?;
+        self.shortfall
+            .iter()
+            .try_for_each(|it| write!(f, ", but {it}"))
     }
 }
 
@@ -53,10 +69,11 @@ thread_local! {
 }
 
 /// The current future injects this fault.
-pub(crate) fn begin(fault: String, index: Option<usize>) {
+pub(crate) fn begin(fault: String, index: Option<usize>, now: u64) {
     let effect = Effect {
         fault,
         index,
+        due: now,
         ..Effect::default()
     };
     FAULTS.with_borrow_mut(|it| it.insert(cause::current(), (effect, Vec::new())));
@@ -64,6 +81,15 @@ pub(crate) fn begin(fault: String, index: Option<usize>) {
 
 fn update(change: impl FnOnce(&mut (Effect, Vec<Count>))) {
     FAULTS.with_borrow_mut(|it| it.get_mut(&cause::current()).map(change));
+}
+
+/// The first call marks the fault's injection.
+pub(crate) fn on_injected(now: u64) {
+    update(|it| _ = it.0.injected.get_or_insert(now));
+}
+
+pub(crate) fn fall_short(text: String) {
+    update(|it| it.0.shortfall = Some(text));
 }
 
 pub(crate) fn skip(why: Skipped) {

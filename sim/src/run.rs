@@ -50,7 +50,7 @@ use crate::{
     coverage_mark::CoverageMark,
     effects::{self, Effect},
     event::{EventKind, NodeId, Recorder, Recording, WorkloadEvent},
-    ground_truth::check_recordings,
+    ground_truth::{Progress, check_recordings},
     hash::EventHash,
     log_capture, outage,
     phases::{self, CpuByPhase, Phase},
@@ -104,6 +104,10 @@ pub(crate) struct Audit {
     /// [`Outcome::faults`] without those of the final checks.
     pub(crate) injected: BTreeMap<&'static str, u64>,
     pub(crate) cpu_ms: CpuByPhase,
+    /// As of the end of the faults.
+    pub(crate) progress: Option<Progress>,
+    /// The records that a producer could not write.
+    pub(crate) failed: usize,
 }
 
 /// The details of one event, used to find where two runs of a seed diverge.
@@ -175,7 +179,7 @@ fn run_on_this_thread(
     seed: u64,
     keep_all: bool,
 ) -> (Outcome, Audit) {
-    let (mut recorder, mut recordings) = (None, Vec::new());
+    let (mut recorder, mut recordings, mut progress) = (None, Vec::new(), None);
     let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
     // The process exits after the run, so skip the cost of dropping the runtime.
     let runtime = ManuallyDrop::new(runtime);
@@ -188,7 +192,7 @@ fn run_on_this_thread(
                 .recorder()
                 .record(NodeId::WORLD, EventKind::RunStarted { hash });
             let harness = Harness::new(world, scenario.clone(), processes);
-            harness.run().await;
+            progress = harness.run().await;
             recordings.extend(harness.servers().iter().flat_map(Server::take_recordings));
         });
     }));
@@ -201,6 +205,8 @@ fn run_on_this_thread(
     let recorder = ManuallyDrop::new(recorder);
     let panicked = finished.err().map(|panic| panic_text(&*panic));
     let injected = recorder.lock().injected_faults().clone();
+    let has_failed = |work: &&WorkloadEvent| matches!(work, WorkloadEvent::GaveUp { .. });
+    let failed = recorder.lock().work().filter(has_failed).count();
     let mut outcome = Outcome {
         transitions,
         ..check_run(&recorder, scenario, seed, panicked)
@@ -215,6 +221,8 @@ fn run_on_this_thread(
         effects: effects::take(),
         injected,
         cpu_ms: phases::take(),
+        progress,
+        failed,
     };
     (outcome, audit)
 }
@@ -299,11 +307,12 @@ fn count_acknowledged(recording: &Recording, scenario: &Scenario) -> u64 {
 
 /// The violations from during the run, each with the number of workload events before it.
 fn reported_violations(recording: &Recording) -> Vec<(usize, Violation)> {
-    let (mut reported, mut position) = (Vec::new(), 0);
+    let (mut reported, mut position, mut seen) = (Vec::new(), 0, BTreeSet::new());
     for event in recording.events() {
         match &event.what {
             EventKind::Work(_) => position += 1,
-            EventKind::Violation(detail) => {
+            // The checks after the last power loss repeat earlier ones.
+            EventKind::Violation(detail) if seen.insert(detail) => {
                 let invariant = recording.invariant_of(detail);
                 reported.push((position, Violation::new(invariant, detail.as_str())));
             }

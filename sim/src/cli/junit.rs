@@ -20,7 +20,8 @@ pub(super) fn text(cases: &[Case], overall: &[String]) -> String {
     cases.sort_by_key(|case| case.seed);
     let failed = cases.iter().filter(|case| !case.violations.is_empty());
     let failures = failed.count() + overall.len();
-    let seconds: f64 = cases.iter().map(|case| case.elapsed.as_secs_f64()).sum();
+    let elapsed: Duration = cases.iter().map(|case| case.elapsed).sum();
+    let seconds = elapsed.as_secs_f64();
     let mut text = String::from("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n");
     let tests = cases.len() + overall.len();
     // Writing to a string cannot fail.

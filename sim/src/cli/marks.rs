@@ -74,11 +74,23 @@ fn shard_warnings(reports: &[(String, Totals)]) -> Vec<String> {
             warnings.push(format!("{file}: no seed has run"));
         }
     }
-    for ((of, ..), seen) in campaigns {
+    let mut splits = BTreeMap::new();
+    for ((of, from, only), seen) in campaigns {
+        let campaign = from
+            .map(|it| format!(" from seed {it}"))
+            .unwrap_or_default();
+        if let Some(other) = splits.insert((from, only), of) {
+            warnings.push(format!(
+                "the campaign{campaign} is repeated, in {other} and in {of} shards"
+            ));
+        }
         let missing = (1..=of)
             .filter(|it| !seen.contains(it))
             .take(MISSING_SHARDS_MAX);
-        warnings.extend(missing.map(|number| format!("shard {number}/{of} is missing")));
+        warnings.extend(
+            missing
+                .map(|number| format!("shard {number}/{of} is missing in the campaign{campaign}")),
+        );
     }
     warnings
 }

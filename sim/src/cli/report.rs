@@ -106,6 +106,9 @@ pub(super) fn print(outcome: &Outcome, audit: &Audit, warnings: &[String]) -> bo
         "seed {}: {} events in {seconds:.1} virtual seconds; {} records acknowledged, {} read",
         outcome.seed, outcome.events, outcome.acknowledged, outcome.read
     );
+    if audit.failed > 0 {
+        println!("records that failed: {}", audit.failed);
+    }
     println!("faults: {}", counts(audit.injected.iter()));
     for effect in &audit.effects {
         println!("  {effect}");

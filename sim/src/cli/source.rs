@@ -47,6 +47,8 @@ pub(super) struct RunSpec {
     pub(super) seed: u64,
     /// The command-line arguments that reproduce this run.
     pub(super) args: String,
+    /// The name of its file. Empty if it has none.
+    pub(super) file: String,
     /// The contents of its file, unless it is generated.
     pub(super) text: Option<String>,
     /// What the file asks for, but no run can test.
@@ -59,6 +61,7 @@ impl RunSpec {
             scenario,
             seed,
             args,
+            file: String::new(),
             text: None,
             warnings: Vec::new(),
         }
@@ -79,6 +82,7 @@ pub(super) fn from_file(file: &Path, seed: Option<u64>) -> Result<RunSpec, Usage
     let path = escape(&file.to_string_lossy()).into_owned();
     let text = std::fs::read_to_string(file).map_err(|error| UsageError::of(&path, error))?;
     let mut spec = from_text(&text, seed).map_err(|error| UsageError::of(&path, error))?;
+    spec.file.clone_from(&path);
     spec.args = match spec.scenario.seed {
         Some(own) if own == spec.seed => path,
         _ => format!("{path} --seed {}", spec.seed),
@@ -101,6 +105,7 @@ pub(super) fn from_text(text: &str, seed: Option<u64>) -> Result<RunSpec, String
         scenario,
         seed,
         args: String::new(),
+        file: String::new(),
         text: Some(text.to_owned()),
         warnings: review.warnings.iter().map(|it| it.located(text)).collect(),
     })

@@ -6,6 +6,7 @@ use super::{UsageError, source::RunSpec};
 use crate::{
     check::Violation,
     effects::Skipped,
+    ground_truth::Progress,
     run::{self, Audit, Outcome},
     scenario::{Scenario, Topic, review::Remark},
 };
@@ -34,7 +35,8 @@ impl Strictness {
         keep_all: bool,
     ) -> Result<(Outcome, Audit, Vec<String>), UsageError> {
         if self.strict && !spec.warnings.is_empty() {
-            return Err(UsageError(spec.warnings.join("; ")));
+            let warnings = spec.warnings.join("; ");
+            return Err(UsageError(format!("{}: {warnings}", spec.file)));
         }
         let (mut outcome, audit) = run::audited(&spec.scenario, spec.seed, keep_all);
         let mut warnings = spec.warnings.clone();
@@ -57,7 +59,10 @@ fn untested(scenario: &Scenario, outcome: &Outcome, audit: &Audit) -> Vec<Remark
     let of = |index| audit.effects.iter().filter(move |it| it.index == index);
     let is_void = |index| of(index).all(|it| it.affected.is_empty());
     let mut remarks = Vec::new();
-    for index in (0..scenario.faults.len()).filter(|it| is_void(Some(*it))) {
+    let falls_short = |index| of(index).any(|it| it.shortfall.is_some());
+    for index in
+        (0..scenario.faults.len()).filter(|it| is_void(Some(*it)) || falls_short(Some(*it)))
+    {
         // A trigger that is not optional has its own violation.
         let effect = of(Some(index)).find(|it| it.skipped != Some(Skipped::UnfiredTrigger));
         remarks
@@ -80,6 +85,34 @@ fn untested(scenario: &Scenario, outcome: &Outcome, audit: &Audit) -> Vec<Remark
         let text =
             "no segment was uploaded; lower segment.ms and remote.log.manager.task.interval.ms";
         remarks.push(Remark::new(&["topics", &index.to_string()], text));
+    }
+    remarks.extend(
+        audit
+            .progress
+            .iter()
+            .flat_map(|it| unfinished(scenario, it)),
+    );
+    remarks
+}
+
+/// The upgrade and the added brokers that the operators did not get to during the workload.
+fn unfinished(scenario: &Scenario, progress: &Progress) -> Vec<Remark> {
+    let (mut remarks, features) = (Vec::new(), &progress.outdated_features);
+    let has_upgrade = scenario.cluster.release.is_some() && scenario.workload.operators > 0;
+    if has_upgrade && !features.is_empty() {
+        let text = format!(
+            "the operators did not upgrade {} during the workload; raise workload.duration",
+            features.join(", ")
+        );
+        remarks.push(Remark::new(&["cluster", "release"], text));
+    }
+    for (name, id) in scenario.cluster.names().iter().zip(1..) {
+        if scenario.schedule.contains_key(name) && !progress.hosts.contains(&id) {
+            let text = format!(
+                "{name} got no partition of the topics; it needs operators or admins, and some seconds"
+            );
+            remarks.push(Remark::new(&["schedule", name], text));
+        }
     }
     remarks
 }

@@ -1,12 +1,23 @@
 //! Follows the newest metadata that any node has applied, and checks each change of it.
 
-use ottla_core::metadata::{MetadataImage, PartitionImage};
+use std::collections::BTreeSet;
+
+use ottla_core::metadata::{MetadataImage, PartitionImage, features::FINALIZED};
 use ottla_wire::Uuid;
 
 use super::{
     GroundTruth, forgotten_eligible_replica, invalid_metadata, losses::topic_of, metadata_snapshot,
 };
 use crate::{event::NodeId, probes};
+
+/// What the operators and admins have achieved so far.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Progress {
+    /// The features that are below their latest level.
+    pub(crate) outdated_features: Vec<&'static str>,
+    /// The brokers that a partition of the scenario's topics was ever assigned to.
+    pub(crate) hosts: BTreeSet<i32>,
+}
 
 impl GroundTruth {
     /// `node` is the first to apply this image.
@@ -43,6 +54,10 @@ impl GroundTruth {
         self.check_registrations(image);
         self.models.on_image(image);
         self.tiers.on_image(image);
+        let outdated = FINALIZED
+            .iter()
+            .filter(|it| image.feature(it.name) < it.default_level);
+        self.progress.outdated_features = outdated.map(|it| it.name).collect();
         self.had_elr = image.elr_enabled();
         self.broker_epochs = image.brokers().map(|it| (it.id, it.epoch)).collect();
     }
@@ -91,6 +106,9 @@ impl GroundTruth {
         now: &PartitionImage,
     ) {
         self.changed_partitions.insert(key);
+        if self.cluster.scenario.topic(topic_of(&dir)).is_some() {
+            self.progress.hosts.extend(now.replicas.iter());
+        }
         self.note_election(image, key, now);
         self.note_caught_up_followers(key, now);
         let policy = image

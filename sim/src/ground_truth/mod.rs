@@ -45,7 +45,6 @@ use ottla_core::{metadata::PartitionImage, partition::Offsets};
 use ottla_io::objects::MemoryStore;
 use ottla_wire::{Uuid, messages::ApiKey};
 
-pub(crate) use self::mistakes::MetadataHolders;
 pub(crate) use self::{
     committed_log::CommittedLog,
     groups::{
@@ -57,6 +56,7 @@ pub(crate) use self::{
     transactions::{INVARIANTS as TRANSACTION_INVARIANTS, Intent},
     wrong_compaction::Model,
 };
+pub(crate) use self::{metadata_changes::Progress, mistakes::MetadataHolders};
 use crate::{
     clock::SimClock,
     comparisons,
@@ -207,6 +207,8 @@ pub(crate) struct GroundTruth {
     stored_groups: unstored_group_state::StoredGroups,
     models: wrong_compaction::Models,
     tiers: tiering::Tiers,
+    /// Where the newest metadata stands.
+    pub(crate) progress: metadata_changes::Progress,
     pub(crate) ledger: transactions::Ledger,
     pub(crate) groups: GroupLedger,
     pub(crate) reassignments: reassignments::Reassignments,
@@ -264,6 +266,7 @@ impl GroundTruth {
             logs: BTreeMap::new(),
             models: wrong_compaction::Models::default(),
             tiers: tiering::Tiers::new(scenario),
+            progress: metadata_changes::Progress::default(),
             ledger: transactions::Ledger::default(),
             groups: GroupLedger::default(),
             reassignments: reassignments::Reassignments::default(),

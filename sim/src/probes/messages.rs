@@ -1,9 +1,11 @@
 //! Decides which requests and responses are held back or dropped.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
+
+use madsim::time::Instant;
 
 use super::{Occurrence, with};
-use crate::{event::NodeId, scenario::ProtocolEvent};
+use crate::{event::NodeId, net::HOLD_NANOS_MAX, scenario::ProtocolEvent};
 
 /// One direction of a connection: its number, and the end that sends.
 pub(crate) type PipeId = (u64, usize);
@@ -35,14 +37,22 @@ struct Held {
     pipe: PipeId,
     ends: Occurrence,
     until: Option<ProtocolEvent>,
+    since: Instant,
+}
+
+/// What a rule has done.
+#[derive(Default)]
+pub(crate) struct Hits {
+    pub(crate) affected: u64,
+    /// The messages that its event has released before the network did.
+    pub(crate) released: u64,
 }
 
 #[derive(Default)]
 pub(super) struct Messages {
     rules: BTreeMap<u64, MessageRule>,
     next_rule: u64,
-    /// The number of messages that each rule has affected.
-    hits: BTreeMap<u64, u64>,
+    hits: BTreeMap<u64, Hits>,
     held: Vec<Held>,
     released: Vec<PipeId>,
 }
@@ -57,8 +67,11 @@ impl Messages {
         let is_due = |held: &mut Held| {
             held.until == Some(event) && (held.ends.node == node || held.ends.peer == node)
         };
-        let due = self.held.extract_if(.., is_due);
-        self.released.extend(due.map(|held| held.pipe));
+        for held in self.held.extract_if(.., is_due) {
+            let is_in_time = held.since.elapsed() < Duration::from_nanos(HOLD_NANOS_MAX);
+            self.hits.entry(held.rule).or_default().released += u64::from(is_in_time);
+            self.released.push(held.pipe);
+        }
     }
 
     pub(super) fn take_released(&mut self) -> Vec<PipeId> {
@@ -76,13 +89,13 @@ pub(crate) fn begin_rule(rule: MessageRule) -> u64 {
     with(|notes| begin(&mut notes.messages)).unwrap_or_default()
 }
 
-/// Deactivates a rule. Returns how many messages it has affected, and the pipes that it still
+/// Deactivates a rule. Returns what it has done, and the pipes that it still
 /// holds, which the caller must release.
-pub(crate) fn end_rule(id: u64) -> (u64, Vec<PipeId>) {
+pub(crate) fn end_rule(id: u64) -> (Hits, Vec<PipeId>) {
     let end = |messages: &mut Messages| {
         messages.rules.remove(&id);
         let held = messages.held.extract_if(.., |held| held.rule == id);
-        let hits = messages.hits.remove(&id).unwrap_or(0);
+        let hits = messages.hits.remove(&id).unwrap_or_default();
         (hits, held.map(|held| held.pipe).collect())
     };
     with(|notes| end(&mut notes.messages)).unwrap_or_default()
@@ -102,7 +115,7 @@ pub(crate) fn on_message(message: ProtocolEvent, ends: Occurrence, pipe: PipeId)
                     .per_10000
                     .is_none_or(|rate| random.chance(rate.into(), 10_000))
         })?;
-        *messages.hits.entry(id).or_default() += 1;
+        messages.hits.entry(id).or_default().affected += 1;
         if rule.per_10000.is_none() {
             messages.rules.remove(&id);
         }
@@ -113,6 +126,7 @@ pub(crate) fn on_message(message: ProtocolEvent, ends: Occurrence, pipe: PipeId)
                 pipe,
                 ends,
                 until,
+                since: Instant::now(),
             });
         }
         Some(rule.treatment)

@@ -22,6 +22,16 @@ impl Scenario {
             let has_work = self.cluster.brokers > 3 || self.cluster.release.is_some();
             self.workload.operators = random.chance(1, if has_work { 2 } else { 6 }).into();
         }
+        if self.queue_topic().is_some() && self.cluster.release.is_some() {
+            // The newer groups can start only after an upgrade.
+            match self.expect.outage_max {
+                None => self.workload.operators = 1,
+                Some(_) => self.cluster.release = None,
+            }
+        }
+        if self.workload.members == 0 {
+            (self.workload.assignor, self.workload.instances) = Default::default();
+        }
         // That release had neither transactions nor the newer groups.
         self.cluster.upgraded = !self.is_cluster()
             && self.queue_topic().is_none()

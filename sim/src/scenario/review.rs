@@ -2,10 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use ottla_core::{config, controller::validate_topic_name};
+use ottla_core::{
+    config,
+    controller::validate_topic_name,
+    metadata::features::{SHARE_VERSION, STREAMS_VERSION},
+};
 use toml::de::{DeTable, DeValue};
 
-use super::{Scenario, Topic};
+use super::{AssignorKind, Fault, FaultKind, Scenario, ScenarioError, Topic};
 use crate::settings;
 
 /// A problem with one value of a scenario.
@@ -22,6 +26,28 @@ impl Remark {
             path: path.iter().map(|it| (*it).to_owned()).collect(),
             text: text.into(),
         }
+    }
+
+    fn of_error(scenario: &Scenario, error: &ScenarioError) -> Self {
+        let fault = |is_meant: &dyn Fn(&Fault) -> bool| {
+            let index = scenario.faults.iter().position(is_meant);
+            index.map_or(vec!["chaos".into()], |it| {
+                vec!["faults".into(), it.to_string()]
+            })
+        };
+        let path = match error {
+            ScenarioError::Text(_) | ScenarioError::NoTopics => Vec::new(),
+            ScenarioError::Cluster(_) => vec!["cluster".into()],
+            ScenarioError::Workload(_) => vec!["workload".into()],
+            ScenarioError::Table(name, _) => name.split('.').map(Into::into).collect(),
+            ScenarioError::NoSuchNode { got, .. } => {
+                fault(&|it| it.node == *got || it.with.peers.contains(got))
+            }
+            ScenarioError::Fault { .. } => fault(&|it| scenario.check_fault(it).is_err()),
+            ScenarioError::Damage(kind) => fault(&|it| it.fault == *kind),
+        };
+        let text = error.to_string();
+        Self { path, text }
     }
 
     /// The text, after the line of the value in `file`, or of the closest table that `file` has.
@@ -74,6 +100,13 @@ impl Review {
                     "the fault starts after workload.duration, and prolongs the workload",
                 );
             }
+            let with = &fault.with;
+            if [with.ahead_ms, with.ppm].contains(&Some(0))
+                || fault.fault == FaultKind::Reconfigure && with.config.is_empty()
+            {
+                let text = format!("{} changes nothing; see its `with`", fault.fault);
+                review.warn(&["faults", &index, "with"], text);
+            }
             if fault.with.peers.contains(&fault.node) {
                 let text = format!(
                     "peers has {} itself, which cuts it off from all nodes; expected other nodes",
@@ -87,8 +120,13 @@ impl Review {
         {
             review.warn(&["buggify"], "[buggify] forces no choice");
         }
+        review.chaos(scenario);
         review.expectations(scenario);
         review.clients(scenario);
+        review.groups(scenario);
+        if let Err(error) = scenario.clone().checked() {
+            review.errors.push(Remark::of_error(scenario, &error));
+        }
         review
     }
 
@@ -240,6 +278,43 @@ impl Review {
                 &["workload", "operators"],
                 "operators need a second broker or an older release",
             );
+        }
+    }
+
+    fn chaos(&mut self, scenario: &Scenario) {
+        let mut kinds = scenario.chaos.iter().flat_map(|it| &it.kinds);
+        if let Some(kind) = kinds.find(|it| FaultKind::OF_STORE.contains(it))
+            && !scenario.has_tiered_storage()
+        {
+            let text = format!("{kind} has no effect without tiered storage");
+            self.warn(&["chaos", "kinds"], text);
+        }
+    }
+
+    fn groups(&mut self, scenario: &Scenario) {
+        let workload = &scenario.workload;
+        for (key, is_set) in [
+            ("assignor", workload.assignor != AssignorKind::default()),
+            ("group_instance_ids", workload.instances > 0),
+        ] {
+            if is_set && workload.members == 0 {
+                self.warn(
+                    &["workload", key],
+                    format!("{key} has no effect without members"),
+                );
+            }
+        }
+        let levels = scenario.cluster.levels().unwrap_or_default();
+        for (key, count, feature) in [
+            ("sharers", workload.sharers, SHARE_VERSION),
+            ("streamers", workload.streamers, STREAMS_VERSION),
+        ] {
+            if count > 0 && workload.operators == 0 && !levels.iter().any(|it| it == (feature, 1)) {
+                let text = format!(
+                    "{key} need {feature}, which this release gets only after the faults; add operators"
+                );
+                self.warn(&["workload", key], text);
+            }
         }
     }
 

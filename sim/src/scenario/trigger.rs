@@ -72,7 +72,10 @@ impl FromStr for ProtocolEvent {
         let (source, name) = text.split_once(':').unwrap_or((text, ""));
         if let "request" | "response" = source {
             let api = ApiKey::ALL.iter().find(|api| api.to_string() == name);
-            let api = *api.ok_or_else(|| unknown("the name of a Kafka API, as in request:Vote"))?;
+            let api = *api.ok_or_else(|| {
+                let names = Vec::from_iter(ApiKey::ALL.iter().map(ToString::to_string));
+                unknown(&format!("{source}: and a Kafka API: {}", names.join(", ")))
+            })?;
             return Ok(if source == "request" {
                 Self::Request(api)
             } else {

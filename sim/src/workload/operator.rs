@@ -35,6 +35,7 @@ pub(crate) async fn run(
     while !*stop.borrow() {
         match random.index(7) {
             0 => drop(admin.elect_leaders(ElectionType::Preferred, None).await),
+            1 if random.chance(2, 3) => _ = upgrade_all(&mut raw).await,
             1 | 2 => drop(upgrade(&mut raw, &mut random).await),
             3 if !topics.is_empty() => {
                 let topic = &topics[random.index(topics.len())];
@@ -72,7 +73,14 @@ async fn raise_min_isr(
 
 /// Raises every feature to its latest level. Returns false if a request fails.
 pub(crate) async fn upgrade_all(raw: &mut RawClient) -> bool {
-    for feature in &FINALIZED {
+    let Ok(levels) = raw.feature_levels().await else {
+        return false;
+    };
+    let level = |name: &str| levels.get(name).copied().unwrap_or(0);
+    for feature in FINALIZED
+        .iter()
+        .filter(|it| level(it.name) < it.default_level)
+    {
         let upgraded = raw.upgrade_feature(feature.name, feature.default_level);
         if upgraded.await.is_err() {
             return false;

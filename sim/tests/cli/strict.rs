@@ -42,6 +42,10 @@ fn setting_that_fails_every_run_is_rejected_once_with_its_line() {
             fault("fault = 'reconfigure', with.config.'num.partitions' = 'x'"),
             "num.partitions",
         ),
+        (fault("fault = 'kill', node = 'producer3'"), "producer3"),
+        (fault("fault = 'kill', with.latency = '1s'"), "latency"),
+        (fault("fault = 'wipe'"), "damaged = true"),
+        ("cluster.release = '9.9'".to_owned(), "unknown release"),
         (topic("partitions = 0"), "partitions = 0"),
         (
             topic("partitions = 1, config.'remote.storage.enable' = 'true'"),
@@ -91,6 +95,29 @@ fn part_that_tests_nothing_is_a_warning_and_fails_a_strict_run() {
             2,
         ),
         ("expect.metadata_lag_max = '1s'".into(), "a second node", 2),
+        (
+            fault("fault = 'clock-skew', with.ahead_ms = 0"),
+            "changes nothing",
+            2,
+        ),
+        (fault("fault = 'reconfigure'"), "changes nothing", 2),
+        (
+            "chaos = { kinds = ['kill', 'slow-store'], every = '0.5s' }".into(),
+            "without tiered storage",
+            2,
+        ),
+        (
+            fault(
+                "fault = 'hold-message', with = { message = 'response:Produce', until = 'group:preparing-rebalance' }",
+            ),
+            "did not occur while",
+            1,
+        ),
+        (
+            "schedule.broker4.from = '1s'\ncluster = { brokers = 4, voters = 1 }".into(),
+            "broker4 got no partition",
+            1,
+        ),
         (
             "chaos = { kinds = [], every = '0.1s' }".into(),
             "no fault",
@@ -166,6 +193,30 @@ fn summary_has_only_what_was_injected_and_compared() {
 }
 
 #[test]
+fn fault_that_waits_for_a_restart_reports_its_delay() {
+    let dir = TestDir::new("delayed");
+    let faults = "faults = [{ at = '0.2s', fault = 'kill' }, { at = '0.5s', fault = 'stop' }]";
+    let (status, text) = dir.sim(&["run", &dir.file("s.toml", &scenario(faults)), "--strict"]);
+    assert_eq!(status, Some(0), "{text}");
+    assert!(text.contains("stop of broker at 500ms began "), "{text}");
+}
+
+#[test]
+fn newer_groups_of_an_older_release_are_checked_after_its_upgrade() {
+    let dir = TestDir::new("release");
+    for (operators, warning) in [(0, "sharers need share.version"), (1, "did not upgrade")] {
+        let file = format!(
+            "cluster.release = '3.9'
+            topics = [{{ name = 't', partitions = 1 }}]
+            expect.acknowledged_min = 0
+            workload = {{ producers = 1, consumers = 0, sharers = 1, streamers = 1, operators = {operators}, duration = '1ms' }}"
+        );
+        let (status, text) = dir.sim(&["run", &dir.file("s.toml", &file)]);
+        assert!(status == Some(0) && text.contains(warning), "{text}");
+    }
+}
+
+#[test]
 fn empty_campaign_and_missing_or_repeated_shard_fail_only_a_strict_command() {
     let dir = TestDir::new("incomplete");
     let sim = |line: &str| dir.sim(&Vec::from_iter(line.split(' ')));
@@ -174,11 +225,13 @@ fn empty_campaign_and_missing_or_repeated_shard_fail_only_a_strict_command() {
         assert_eq!(sim(&fuzz).0, Some(0));
     }
     assert_eq!(sim("marks 1 2 --strict").0, Some(0));
+    assert_eq!(sim("fuzz --single --seeds 1 --report whole").0, Some(0));
     dir.file("empty", "");
     for (line, part) in [
         ("fuzz --seeds 0", "no seed has run"),
         ("marks 1", "2/2 is missing"),
         ("marks 1 2 1", "1/2 is repeated"),
+        ("marks 1 2 whole", "in 1 and in 2 shards"),
         ("check empty", "no final read"),
     ] {
         for (flag, expected) in [("", 0), (" --strict", 1)] {

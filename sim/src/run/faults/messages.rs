@@ -22,7 +22,14 @@ impl Harness {
         });
         self.world().clock().sleep(fault.lasts.0).await;
         let (hits, held) = probes::end_rule(rule);
-        effects::add("message", hits);
+        effects::add("message", hits.affected);
+        if let Some(until) = fault
+            .with
+            .until
+            .filter(|_| hits.affected > 0 && hits.released == 0)
+        {
+            effects::fall_short(format!("{until} did not occur while a message was held"));
+        }
         for pipe in held {
             self.world().network().release(pipe);
         }

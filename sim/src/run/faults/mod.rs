@@ -151,6 +151,7 @@ impl Harness {
     fn record_fault(&self, fault: &Fault, detail: &str) {
         let what = EventKind::Fault(format!("{} {detail}", fault.fault));
         let node = self.node(&fault.node).id();
+        effects::on_injected(self.world().clock().now());
         if fault.fault.is_clock_fault() {
             self.world()
                 .recorder()

@@ -50,6 +50,7 @@ impl Harness {
             self.wait_for_split_header(server).await;
         }
         effects::add("node", 1);
+        effects::on_injected(self.world().clock().now());
         match mode {
             StopMode::Kill => server.kill(),
             StopMode::Stop => self.stop_server(server).await,

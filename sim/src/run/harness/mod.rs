@@ -17,7 +17,7 @@ use super::{application::Main, clients::Client, faults::Conditions};
 use crate::{
     effects,
     event::{EventKind, NodeId, TopicPartition, WorkloadEvent},
-    ground_truth::{self, Finding, GroundTruth},
+    ground_truth::{self, Finding, GroundTruth, Progress},
     net::Link,
     phases::{self, Phase},
     probes,
@@ -189,8 +189,8 @@ impl Harness {
             .collect()
     }
 
-    /// Executes all phases of the run.
-    pub(super) async fn run(&self) {
+    /// Executes all phases of the run. Returns what the workload had achieved when the faults ended.
+    pub(super) async fn run(&self) -> Option<Progress> {
         let world = self.world();
         let nodes = self.servers().iter().map(|server| server.node().clone());
         let ground_truth = GroundTruth::new(world, nodes.collect(), self.scenario());
@@ -206,6 +206,7 @@ impl Harness {
         }
         self.started_servers().for_each(Server::start);
         let watcher = madsim::task::spawn(self.clone().restart_failed_servers());
+        let mut progress = None;
         if self.wait_until_ready().await && self.create_topics().await {
             for (_, client) in self
                 .inner
@@ -217,6 +218,7 @@ impl Harness {
             }
             phases::begin(Phase::Faults);
             self.run_fault_phase().await;
+            progress = ground_truth::with(|it| it.progress.clone());
             phases::begin(Phase::Recovery);
             self.stops().admins.send_replace(true);
             if !self.inner.scenario.applications.is_empty() {
@@ -226,6 +228,7 @@ impl Harness {
             }
         }
         watcher.abort();
+        progress
     }
 
     pub(super) fn scenario(&self) -> &Scenario {
@@ -451,6 +454,7 @@ impl Harness {
             return;
         }
         effects::add("node", 1);
+        effects::on_injected(self.world().clock().now());
         if loses_power {
             client.node.lose_power();
         } else {
@@ -486,7 +490,7 @@ impl Harness {
             let name = format!("{} of {} at {:?}", fault.fault, fault.node, fault.at.0);
             let cause = format!("fault {name}");
             let inject = async move {
-                effects::begin(name, index);
+                effects::begin(name, index, harness.world().clock().now());
                 harness.inject_when_due(fault, end).await;
             };
             tasks.push(madsim::task::spawn(
