@@ -37,6 +37,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
+use bytes::Bytes;
 use ottla::{
     broker::Broker,
     storage::{PartitionHandle, TopicPartition},
@@ -62,7 +63,7 @@ use crate::{
     comparisons,
     event::{NodeId, Recorder, WorkloadEvent},
     io::SimIo,
-    probes::{self, Changes, Observer},
+    probes::{self, Changes, Exchange, Observer},
     scenario::Scenario,
     settings::{INPUT, OFFSETS, OUTPUT, QUEUE, TABLE},
     world::{Node, World},
@@ -228,8 +229,11 @@ pub(crate) fn is_calm() -> bool {
 }
 
 impl Observer for GroundTruth {
-    fn after_poll(&mut self, node: NodeId, changes: Changes) {
+    fn after_poll(&mut self, node: NodeId, mut changes: Changes) {
+        // One poll can commit a record and send the response that depends on it.
+        let frames = std::mem::take(&mut changes.frames);
         self.check(node, changes);
+        self.check_frames(node, frames);
     }
 
     fn on_object_changed(&mut self, store: &MemoryStore, name: &str, by: (NodeId, u64)) {
@@ -437,7 +441,6 @@ impl GroundTruth {
             self.on_newest_image(node, &cache.image());
             self.may_miss_metadata &= self.cluster.running(self.controller.1).is_none();
         }
-        self.check_frames(id, &mut changes);
         self.note_disk_changes(node, &mut changes);
         if self.cluster.losses.is_damaged {
             return;
@@ -488,9 +491,10 @@ impl GroundTruth {
         disks.into_iter().for_each(|id| self.check_segments(id));
     }
 
-    /// Checks the captured requests and responses that server `id`, or else a client, has sent.
-    fn check_frames(&mut self, id: Option<i32>, changes: &mut Changes) {
-        for (connection, is_response, exchange, frame) in changes.frames.drain(..) {
+    /// Checks the captured requests and responses that `node` has sent.
+    fn check_frames(&mut self, node: NodeId, frames: Vec<(u64, bool, Exchange, Bytes)>) {
+        for (connection, is_response, exchange, frame) in frames {
+            let id = self.cluster.id_of(node);
             let direction = (connection, is_response);
             let (invariant, wrong) = if exchange.api == ApiKey::SyncGroup {
                 let assignments = &mut self.assignments;

@@ -1,5 +1,5 @@
-//! Invariant: a voter grants no vote to a candidate whose metadata log is behind its own (Raft's
-//! election restriction). Such a vote loses records only if it decides the election.
+//! Invariant: a voter grants no vote to a candidate whose metadata log is behind its own durable one
+//! (Raft's election restriction). Such a vote loses records only if it decides the election.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::{comparisons, probes::Exchange};
 
 pub(super) const NAME: &str = "outdated_candidate";
 pub(super) const PROMISE: &str =
-    "A voter grants no vote to a candidate whose metadata log is behind its own.";
+    "A voter grants no vote to a candidate whose metadata log is behind its own durable one.";
 
 /// The epoch of a log's last record, and its end offset.
 type LogEnd = (i32, i64);
@@ -71,9 +71,8 @@ impl Candidates {
     }
 }
 
+/// A voter acknowledges only durable records, so it may ignore the others.
 fn log_end(cluster: &Cluster, id: i32) -> Option<LogEnd> {
-    let broker = cluster.running(id)?;
-    let log = broker.metadata.raft.log();
-    let end = log.offsets_if_open()?.log_end;
-    Some((log.epoch_of(end - 1)?, end))
+    let end = cluster.running(id)?.metadata.raft.log().durable_end()?;
+    Some((end.epoch, end.offset))
 }

@@ -29,7 +29,7 @@ pub struct Cluster {
     /// Whether the nodes have an authorizer, log in to controllers, and offer SCRAM to tenants.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub secured: bool,
-    /// The Apache Kafka release whose feature levels the cluster is formatted with and keeps.
+    /// The Apache Kafka release whose feature levels the cluster is formatted with.
     /// Defaults to the latest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub release: Option<String>,
