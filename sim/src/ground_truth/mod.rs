@@ -496,22 +496,22 @@ impl GroundTruth {
         for (connection, is_response, exchange, frame) in frames {
             let id = self.cluster.id_of(node);
             let direction = (connection, is_response);
-            let (invariant, wrong) = if exchange.api == ApiKey::SyncGroup {
-                let assignments = &mut self.assignments;
-                let wrong = assignments.on_frame(connection, is_response, exchange, frame);
-                (wrong_assignment::NAME, wrong)
-            } else if exchange.api == ApiKey::Vote {
-                let (candidates, sender) = (&mut self.candidates, (&self.cluster, id));
-                let wrong = candidates.on_frame(sender, direction, exchange, frame);
-                (outdated_candidate::NAME, wrong)
-            } else if self.cluster.losses.are_intact(&[OFFSETS]) {
-                let groups = &mut self.stored_groups;
-                let wrong = groups.on_frame(&self.models, direction, exchange, frame);
-                (unstored_group_state::NAME, wrong)
-            } else {
-                continue;
+            let finding = match exchange.api {
+                ApiKey::SyncGroup => self
+                    .assignments
+                    .on_frame(connection, is_response, exchange, frame)
+                    .map(|detail| (wrong_assignment::NAME, detail)),
+                ApiKey::Vote => {
+                    self.candidates
+                        .on_frame((&self.cluster, id), direction, exchange, frame)
+                }
+                _ if self.cluster.losses.are_intact(&[OFFSETS]) => self
+                    .stored_groups
+                    .on_frame(&self.models, direction, exchange, frame)
+                    .map(|detail| (unstored_group_state::NAME, detail)),
+                _ => None,
             };
-            if let (Some(detail), Some(id)) = (wrong, id) {
+            if let (Some((invariant, detail)), Some(id)) = (finding, id) {
                 self.cluster.report(invariant, id, detail);
             }
         }

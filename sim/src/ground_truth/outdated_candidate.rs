@@ -9,7 +9,7 @@ use ottla_wire::{
     messages::{RequestHeader, ResponseHeader, VoteRequest, VoteResponse},
 };
 
-use super::Cluster;
+use super::{Cluster, Finding, premature_claim};
 use crate::{comparisons, probes::Exchange};
 
 pub(super) const NAME: &str = "outdated_candidate";
@@ -20,6 +20,7 @@ pub(super) const PROMISE: &str =
 type LogEnd = (i32, i64);
 
 struct Request {
+    epoch: i32,
     voter: i32,
     candidate: i32,
     candidate_log: LogEnd,
@@ -39,7 +40,7 @@ impl Candidates {
         (connection, is_response): (u64, bool),
         exchange: Exchange,
         frame: Bytes,
-    ) -> Option<String> {
+    ) -> Option<Finding> {
         let (Exchange { api, version, .. }, decoder) = (exchange, &mut Decoder::new(frame));
         let key = (connection, exchange.correlation_id);
         if !is_response {
@@ -48,6 +49,7 @@ impl Candidates {
             let partition = request.topics.first()?.partitions.first();
             let partition = partition.filter(|it| !it.pre_vote)?;
             let request = Request {
+                epoch: partition.replica_epoch,
                 voter: request.voter_id,
                 candidate: partition.replica_id,
                 candidate_log: (partition.last_offset_epoch, partition.last_offset),
@@ -59,14 +61,19 @@ impl Candidates {
         let request = self.0.remove(&key).filter(|it| Some(it.voter) == sender)?;
         ResponseHeader::decode(decoder, api.response_header_version(version)).ok()?;
         let response = VoteResponse::decode(decoder, version).ok()?;
-        let partition = response.topics.first()?.partitions.first()?;
+        let partition = response.topics.first()?.partitions.first();
+        partition.filter(|it| it.vote_granted)?;
+        if let Some(finding) = premature_claim::on_vote(cluster, request.voter, request.epoch) {
+            return Some(finding);
+        }
         let own = request.voter_log.min(log_end(cluster, request.voter)?);
-        comparisons::add(NAME, partition.vote_granted.into());
-        (partition.vote_granted && request.candidate_log < own).then(|| {
-            format!(
+        comparisons::count(NAME);
+        (request.candidate_log < own).then(|| {
+            let detail = format!(
                 "node {} has voted for node {}, whose log ends at epoch and offset {:?}; its own ends at {own:?}",
                 request.voter, request.candidate, request.candidate_log
-            )
+            );
+            (NAME, detail)
         })
     }
 }

@@ -4,11 +4,14 @@
 use ottla::{broker::Broker, storage::TopicPartition};
 use ottla_core::log::checkpoint::parse_offsets;
 
-use super::{Cluster, Partitions, incomplete_replica::Commits, wrong_compaction::Models};
+use super::{
+    Cluster, Finding, Partitions, incomplete_replica::Commits, minority_leader,
+    wrong_compaction::Models,
+};
 use crate::{comparisons, io::SimIo};
 
 pub(super) const NAME: &str = "premature_claim";
-pub(super) const PROMISE: &str = "A recovery point is durable, acknowledged deletions have reached the whole ISR, and the quorum leader commits only through a record of its own epoch.";
+pub(super) const PROMISE: &str = "A recovery point and a vote are durable, acknowledged deletions have reached the whole ISR, and the quorum leader commits only through a record of its own epoch.";
 
 /// Checks a `recovery-point-offset-checkpoint` that a node has written.
 pub(super) fn on_recovery_points(
@@ -79,6 +82,17 @@ pub(super) fn on_deleted(
             cluster.report(NAME, id, detail);
         }
     }
+}
+
+/// Checks a Vote response that grants the vote.
+pub(super) fn on_vote(cluster: &Cluster, id: i32, epoch: i32) -> Option<Finding> {
+    let voter = cluster.server(id).filter(|_| !cluster.losses.is_damaged)?;
+    comparisons::count(NAME);
+    (!minority_leader::is_durable(voter, epoch)).then(|| {
+        let detail =
+            format!("node {id} has granted its vote in epoch {epoch}, which is not durable");
+        (NAME, detail)
+    })
 }
 
 /// Checks a new high watermark of the metadata log (figure 8 of the Raft paper).

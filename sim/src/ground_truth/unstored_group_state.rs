@@ -1,6 +1,9 @@
 //! Invariant: whatever a heartbeat response of a consumer, share or streams group confirms is
 //! committed in the offsets topic. Otherwise the next coordinator fences the member, or gives its
 //! partitions to a second one.
+//!
+//! A coordinator writes only the newest value of each record. A response may therefore confirm what
+//! the member's next heartbeat, or its removal, has replaced while that response was waiting.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,6 +55,8 @@ pub(super) struct StoredGroups {
     subscriptions: BTreeMap<(Str, Str), (BTreeSet<Str>, i32)>,
     /// The last stored epoch of each group.
     epochs: BTreeMap<Str, i32>,
+    /// The request of each member that nothing has superseded since, by group and member id.
+    newest: BTreeMap<(Str, Str), (u64, i32)>,
     /// By connection and correlation id.
     requests: BTreeMap<(u64, i32), Heartbeat>,
 }
@@ -81,16 +86,26 @@ impl StoredGroups {
     ) -> Option<String> {
         let key = (connection, exchange.correlation_id);
         if !is_response {
-            self.requests.insert(key, decode_request(exchange, frame)?);
+            let heartbeat = decode_request(exchange, frame)?;
+            let member = (heartbeat.group.clone(), heartbeat.member.clone());
+            self.newest.insert(member, key);
+            self.requests.insert(key, heartbeat);
             return None;
         }
         let mut heartbeat = self.requests.remove(&key)?;
         add_response(&mut heartbeat, exchange, frame)?;
-        comparisons::count(NAME);
         if let Some(violation) = self.read(models) {
             return Some(violation);
         }
-        let Heartbeat { group, facts, .. } = heartbeat;
+        let Heartbeat {
+            group,
+            member,
+            facts,
+        } = heartbeat;
+        self.newest
+            .get(&(group.clone(), member))
+            .filter(|it| **it == key)?;
+        comparisons::count(NAME);
         let stored = self.facts.entry(group.clone()).or_default();
         let missing = facts.iter().find(|it| !implies(stored, it))?;
         Some(format!(
@@ -102,8 +117,14 @@ impl StoredGroups {
     fn read(&mut self, models: &Models) -> Option<String> {
         for (dir, model) in models.by_dir.iter().filter(|it| topic_of(it.0) == OFFSETS) {
             let position = self.positions.insert(dir.clone(), model.end).unwrap_or(0);
-            let records = model.log.records.range(position..);
-            for (group, facts) in records.filter_map(|it| facts_of(&it.1.record)) {
+            for record in model.log.records.range(position..).map(|it| &it.1.record) {
+                if let Some(member) = removed_member(record) {
+                    self.newest.remove(&member);
+                    self.subscriptions.remove(&member);
+                }
+                let Some((group, facts)) = facts_of(record) else {
+                    continue;
+                };
                 let violation = facts.iter().find_map(|it| self.check_order(&group, it));
                 self.facts.entry(group).or_default().extend(facts);
                 if violation.is_some() {
@@ -209,6 +230,18 @@ fn add_response(heartbeat: &mut Heartbeat, exchange: Exchange, frame: Bytes) -> 
     let assignment = assigned.map(|it| Fact::Assignment(member, epoch, it));
     heartbeat.facts.extend(assignment);
     (code == 0 && epoch > 0).then_some(())
+}
+
+/// The group and the id of the member that a tombstone removes.
+fn removed_member(record: &StoredRecord) -> Option<(Str, Str)> {
+    use CoordinatorKey as Key;
+    let key = record.key.clone().filter(|_| record.value.is_none())?;
+    match Key::decode(key).ok()? {
+        Key::ConsumerGroupCurrentMemberAssignment(it) => Some((it.group_id, it.member_id)),
+        Key::ShareGroupCurrentMemberAssignment(it) => Some((it.group_id, it.member_id)),
+        Key::StreamsGroupCurrentMemberAssignment(it) => Some((it.group_id, it.member_id)),
+        _ => None,
+    }
 }
 
 /// The group of a record, and its facts. A tombstone has none.
