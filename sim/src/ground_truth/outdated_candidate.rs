@@ -1,5 +1,5 @@
-//! Invariant: a voter grants no vote to a candidate whose metadata log is behind its own durable one
-//! (Raft's election restriction). Such a vote loses records only if it decides the election.
+//! Invariant: a voter grants no vote to a candidate whose metadata log is behind its own durable
+//! one (Raft's election restriction). Such a vote loses records only if it decides the election.
 
 use std::collections::BTreeMap;
 

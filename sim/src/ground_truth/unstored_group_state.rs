@@ -244,43 +244,47 @@ fn removed_member(record: &StoredRecord) -> Option<(Str, Str)> {
     }
 }
 
+/// The group and the fact of a record with an epoch.
+macro_rules! epoch {
+    ($decoder:ident, $key:ident, $fact:ident, $schema:ident.$field:ident) => {{
+        let value = $schema::decode($decoder, 0).ok()?;
+        ($key.group_id, vec![Fact::$fact(value.$field)])
+    }};
+}
+
+/// The same for a member's metadata.
+macro_rules! subscription {
+    ($decoder:ident, $key:ident, $schema:ident) => {{
+        let topics = $schema::decode($decoder, 0).ok()?.subscribed_topic_names;
+        let fact = Fact::Subscription($key.member_id, topics.into_iter().collect());
+        ($key.group_id, vec![fact])
+    }};
+}
+
+/// The same for a member's current assignment.
+macro_rules! current {
+    ($decoder:ident, $key:ident, $schema:ident.$list:ident.$id:ident) => {{
+        let (member, it) = ($key.member_id, $schema::decode($decoder, 0).ok()?);
+        let epoch = Fact::MemberEpoch(member.clone(), it.member_epoch);
+        let assigned = Fact::Assignment(member, it.member_epoch, partitions!(it.$list, $id));
+        ($key.group_id, vec![epoch, assigned])
+    }};
+}
+
 /// The group of a record, and its facts. A tombstone has none.
 fn facts_of(record: &StoredRecord) -> Option<(Str, Vec<Fact>)> {
     use CoordinatorKey as Key;
-    let mut decoder = Decoder::new(record.value.clone().filter(|it| it.len() > 2)?.slice(2..));
-    macro_rules! value {
-        ($schema:ident) => {
-            $schema::decode(&mut decoder, 0).ok()?
-        };
-    }
-    macro_rules! epoch {
-        ($key:ident, $fact:ident, $schema:ident.$field:ident) => {
-            ($key.group_id, vec![Fact::$fact(value!($schema).$field)])
-        };
-    }
-    macro_rules! subscription {
-        ($key:ident, $schema:ident) => {{
-            let topics = value!($schema).subscribed_topic_names.into_iter().collect();
-            (
-                $key.group_id,
-                vec![Fact::Subscription($key.member_id, topics)],
-            )
-        }};
-    }
-    macro_rules! current {
-        ($key:ident, $schema:ident.$list:ident.$id:ident) => {{
-            let (member, it) = ($key.member_id, value!($schema));
-            let epoch = Fact::MemberEpoch(member.clone(), it.member_epoch);
-            let assigned = Fact::Assignment(member, it.member_epoch, partitions!(it.$list, $id));
-            ($key.group_id, vec![epoch, assigned])
-        }};
-    }
+    let value = &mut Decoder::new(record.value.clone().filter(|it| it.len() > 2)?.slice(2..));
     Some(match Key::decode(record.key.clone()?).ok()? {
         Key::ConsumerGroupMetadata(key) => {
-            epoch!(key, GroupEpoch, ConsumerGroupMetadataValue.epoch)
+            epoch!(value, key, GroupEpoch, ConsumerGroupMetadataValue.epoch)
         }
-        Key::ShareGroupMetadata(key) => epoch!(key, GroupEpoch, ShareGroupMetadataValue.epoch),
-        Key::StreamsGroupMetadata(key) => epoch!(key, GroupEpoch, StreamsGroupMetadataValue.epoch),
+        Key::ShareGroupMetadata(key) => {
+            epoch!(value, key, GroupEpoch, ShareGroupMetadataValue.epoch)
+        }
+        Key::StreamsGroupMetadata(key) => {
+            epoch!(value, key, GroupEpoch, StreamsGroupMetadataValue.epoch)
+        }
         // The three types have the same schema.
         Key::ConsumerGroupTargetAssignmentMetadata(ConsumerGroupTargetAssignmentMetadataKey {
             group_id,
@@ -291,29 +295,34 @@ fn facts_of(record: &StoredRecord) -> Option<(Str, Vec<Fact>)> {
         | Key::StreamsGroupTargetAssignmentMetadata(StreamsGroupTargetAssignmentMetadataKey {
             group_id,
         }) => {
-            let value = value!(ConsumerGroupTargetAssignmentMetadataValue);
+            let value = ConsumerGroupTargetAssignmentMetadataValue::decode(value, 0).ok()?;
             (
                 group_id,
                 vec![Fact::AssignmentEpoch(value.assignment_epoch)],
             )
         }
         Key::ConsumerGroupMemberMetadata(key) => {
-            subscription!(key, ConsumerGroupMemberMetadataValue)
+            subscription!(value, key, ConsumerGroupMemberMetadataValue)
         }
-        Key::ShareGroupMemberMetadata(key) => subscription!(key, ShareGroupMemberMetadataValue),
+        Key::ShareGroupMemberMetadata(key) => {
+            subscription!(value, key, ShareGroupMemberMetadataValue)
+        }
         Key::ConsumerGroupCurrentMemberAssignment(key) => current!(
+            value,
             key,
             ConsumerGroupCurrentMemberAssignmentValue
                 .assigned_partitions
                 .topic_id
         ),
         Key::ShareGroupCurrentMemberAssignment(key) => current!(
+            value,
             key,
             ShareGroupCurrentMemberAssignmentValue
                 .assigned_partitions
                 .topic_id
         ),
         Key::StreamsGroupCurrentMemberAssignment(key) => current!(
+            value,
             key,
             StreamsGroupCurrentMemberAssignmentValue
                 .active_tasks

@@ -105,9 +105,6 @@ const LATENCY_MICROS_MAX: u64 = 3_500_000;
 /// [`LATENCY_MICROS_MAX`] in nanoseconds.
 pub(super) const LATENCY_NANOS_MAX: u64 = LATENCY_MICROS_MAX * 1_000;
 
-/// How long a message is held back if nothing releases it. It is below [`LATENCY_MICROS_MAX`].
-pub(crate) const HOLD_NANOS_MAX: u64 = 3_000_000_000;
-
 /// Computes `-ln(word / 2^64) * mean` with integers, so that the result is the same on every
 /// machine. The logarithm is interpolated linearly between powers of two.
 fn exponential(mean: u64, word: u64) -> u64 {

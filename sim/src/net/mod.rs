@@ -35,7 +35,6 @@ use std::{
 
 use ottla_io::Net;
 
-pub(crate) use self::link::HOLD_NANOS_MAX;
 use self::state::NetState;
 pub use self::{
     connect::SimListener,

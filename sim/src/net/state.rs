@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::{
     frames::{Found, Frames},
-    link::{ConnectPolicy, HOLD_NANOS_MAX, LATENCY_NANOS_MAX, Link, LinkState},
+    link::{ConnectPolicy, LATENCY_NANOS_MAX, Link, LinkState},
     pipe::Pipe,
 };
 use crate::{
@@ -79,7 +79,7 @@ impl Connection {
         self.frames.scan(end, bytes, |found| match found {
             Found::Start(message) => match probes::on_message(message, ends, pipe) {
                 Treatment::Deliver => {}
-                Treatment::Hold => arrives = arrives.max(now + HOLD_NANOS_MAX),
+                Treatment::Hold => arrives = arrives.max(now + probes::HOLD_NANOS_MAX),
                 Treatment::Drop => is_dropped = true,
             },
             Found::Captured(exchange, frame) => {

@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, time::Duration};
 use madsim::time::Instant;
 
 use super::{Occurrence, with};
-use crate::{event::NodeId, net::HOLD_NANOS_MAX, scenario::ProtocolEvent};
+use crate::{event::NodeId, scenario::ProtocolEvent};
+
+/// How long a message is held back if nothing releases it. It is below the greatest latency.
+pub(crate) const HOLD_NANOS_MAX: u64 = 3_000_000_000;
 
 /// One direction of a connection: its number, and the end that sends.
 pub(crate) type PipeId = (u64, usize);

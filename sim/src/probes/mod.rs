@@ -31,7 +31,7 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::{
     coverage::{Transition, unreached},
-    messages::{MessageRule, PipeId, Treatment, begin_rule, end_rule, on_message},
+    messages::{HOLD_NANOS_MAX, MessageRule, PipeId, Treatment, begin_rule, end_rule, on_message},
     observer::{Changes, Exchange, Observer},
 };
 use crate::{

@@ -38,6 +38,33 @@ impl Scenario {
             && self.transaction_topics().is_empty()
             && !self.cluster.config.contains_key("log.dirs")
             && random.chance(1, 8);
+        self.add_schedule(random);
+        self.save_time(random);
+        self.workload.provisioners = random.chance(1, 8).into();
+        if self.workload.provisioners > 0 || random.chance(1, 4) {
+            self.cluster.config.insert(
+                "offsets.retention.check.interval.ms".to_owned(),
+                "500".to_owned(),
+            );
+        }
+        if random.chance(1, 8) {
+            self.topics.push(super::Topic {
+                name: "metrics".to_owned(),
+                partitions: 1,
+                ..self.topics[0].clone()
+            });
+        }
+        // Only in the short runs, which are three quarters of all.
+        if !self.expect.idle_checks && random.chance(1, 15) {
+            self.topics[0].partitions = MANY_PARTITIONS;
+            self.workload.pause_max = self.workload.pause_max.max(millis(500));
+        } else if self.workload.members > 0 && random.chance(1, 10) {
+            self.expect.idle_checks = true;
+        }
+    }
+
+    /// Lets a producer come and go, and adds a broker, in some runs.
+    fn add_schedule(&mut self, random: &mut SimRandom) {
         let during = |random: &mut SimRandom| {
             millis(random.within(500..=self.workload.duration.0.as_millis() as u64 - 1))
         };
@@ -66,28 +93,6 @@ impl Scenario {
                     until: None,
                 },
             );
-        }
-        self.save_time(random);
-        self.workload.provisioners = random.chance(1, 8).into();
-        if self.workload.provisioners > 0 || random.chance(1, 4) {
-            self.cluster.config.insert(
-                "offsets.retention.check.interval.ms".to_owned(),
-                "500".to_owned(),
-            );
-        }
-        if random.chance(1, 8) {
-            self.topics.push(super::Topic {
-                name: "metrics".to_owned(),
-                partitions: 1,
-                ..self.topics[0].clone()
-            });
-        }
-        // Only in the short runs, which are three quarters of all.
-        if !self.expect.idle_checks && random.chance(1, 15) {
-            self.topics[0].partitions = MANY_PARTITIONS;
-            self.workload.pause_max = self.workload.pause_max.max(millis(500));
-        } else if self.workload.members > 0 && random.chance(1, 10) {
-            self.expect.idle_checks = true;
         }
     }
 

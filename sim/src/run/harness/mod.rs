@@ -189,7 +189,7 @@ impl Harness {
             .collect()
     }
 
-    /// Executes all phases of the run. Returns what the workload had achieved when the faults ended.
+    /// Executes all phases of the run. Returns the workload's progress at the end of the faults.
     pub(super) async fn run(&self) -> Option<Progress> {
         let world = self.world();
         let nodes = self.servers().iter().map(|server| server.node().clone());

@@ -25,7 +25,7 @@ use crate::{
 };
 
 const GROUP: &str = "subscribers";
-/// Members add this topic to their subscription, and remove it again. Nobody creates it.
+/// Members add this topic to their subscription, and remove it again. It never exists.
 const ABSENT_TOPIC: &str = "absent";
 
 /// The names of the partitions in the ledger.
