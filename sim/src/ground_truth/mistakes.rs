@@ -57,6 +57,7 @@ impl GroundTruth {
 
     /// Excuses the replicas of broker `id` whose directory `is_changed`, until they have caught up.
     fn note_mishandled(&mut self, id: i32, is_changed: impl Fn(&str) -> bool) {
+        self.cluster.servers[id as usize - 1].mishandled_in = self.broker_epochs.get(&id).copied();
         for (key, (dir, it)) in self.partitions.iter().filter(|it| is_changed(&it.1.0)) {
             self.commits.on_replaced(*key, id);
             let mishandled = &mut self.cluster.losses.mishandled;
@@ -113,8 +114,14 @@ impl GroundTruth {
         let Some((dir, before)) = self.partitions.get(&key) else {
             return;
         };
-        let has_joined =
-            |id: &i32| *id != now.leader && now.isr.contains(id) && !before.isr.contains(id);
+        // An expansion from before the disk changed can be committed afterwards.
+        let has_registered = |id: &i32| {
+            let server = self.cluster.server(*id);
+            server.is_some_and(|it| it.mishandled_in != self.broker_epochs.get(id).copied())
+        };
+        let mut joined = now.isr.to_vec();
+        joined.retain(|id| *id != now.leader && !before.isr.contains(id) && has_registered(id));
+        let has_joined = |id: &i32| joined.contains(id);
         self.mishandled_members
             .retain(|(name, id)| name != dir || !has_joined(id));
         // A rotten replica keeps its corrupt records when it rejoins.

@@ -113,6 +113,8 @@ struct Server {
     broker: Weak<Broker<SimIo>>,
     /// What it may have forgotten, if its disk was ever replaced.
     wipe: Option<Wipe>,
+    /// Its broker epoch when an operator or bit rot last changed its disk.
+    mishandled_in: Option<i64>,
     clock: retention::Clocks,
     syncs: background_sync::Watch,
 }
@@ -251,6 +253,7 @@ impl GroundTruth {
             node,
             broker: Weak::new(),
             wipe: None,
+            mishandled_in: None,
             clock: retention::Clocks::default(),
             syncs: background_sync::Watch::default(),
         };

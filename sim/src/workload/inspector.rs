@@ -137,9 +137,11 @@ async fn list_offsets(client: &ModelClient, admin: &Admin<SimIo>, random: &mut S
         // Another leader may have deleted less.
         let epoch = leader_start(&partition).map(|it| it.0);
         let start = start.filter(|it| Some(it.0) == epoch).map_or(0, |it| it.1);
+        let is_restored = ground_truth::with(|it| it.has_restored_manifest(&partition.to_string()));
         let error = with_log(&partition, history, |log| {
             comparisons::count(WRONG_OFFSET);
             find_error(log, spec, (start, before, end_of(log)), found)
+                .or_else(|| find_wrong_epoch(log, found, is_restored == Some(true)))
         });
         if let Some(error) = error.flatten() {
             client.report(
@@ -185,10 +187,6 @@ fn find_error(
     {
         return Some(format!("no such record is visible below offset {after}"));
     }
-    let epoch = log.batch_at(offset).map(|it| it.partition_leader_epoch);
-    if let Some(epoch) = epoch.filter(|it| *it != found.leader_epoch) {
-        return Some(format!("that record has leader epoch {epoch}"));
-    }
     let mut skipped = log
         .within(log.start..earlier)
         .iter()
@@ -198,6 +196,24 @@ fn find_error(
         "the batch at offset {} has timestamp {}",
         better.base_offset, better.max_timestamp
     ))
+}
+
+/// Checks the leader epoch of a lookup by time. A leader may not know that of a record which was
+/// deleted meanwhile, or which a restored manifest lacks.
+fn find_wrong_epoch(
+    log: &CommittedLog,
+    found: OffsetAndTimestamp,
+    is_restored: bool,
+) -> Option<String> {
+    let batch = log
+        .batch_at(found.offset)
+        .filter(|_| found.timestamp >= 0)?;
+    let (epoch, may_be_unknown) = (
+        batch.partition_leader_epoch,
+        is_restored || found.offset < log.start,
+    );
+    (found.leader_epoch != epoch && !(found.leader_epoch == -1 && may_be_unknown))
+        .then(|| format!("that record has leader epoch {epoch}"))
 }
 
 async fn list_tier_offset(
