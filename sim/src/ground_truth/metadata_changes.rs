@@ -110,7 +110,7 @@ impl GroundTruth {
             self.progress.hosts.extend(now.replicas.iter());
         }
         self.note_election(image, key, now);
-        self.note_caught_up_followers(key, now);
+        self.note_caught_up_followers((key, &dir), now);
         let policy = image
             .topic_configs(topic_of(&dir))
             .get("cleanup.policy")

@@ -109,18 +109,28 @@ impl GroundTruth {
         })
     }
 
+    /// Whether a broker has not registered since its disk was changed. Metadata that is committed
+    /// meanwhile, such as a new partition or an ISR expansion, is about its earlier disk.
+    fn has_stale_registration(&self, id: i32) -> bool {
+        let epoch = self.cluster.server(id).and_then(|it| it.mishandled_in);
+        epoch.is_some() && epoch == self.broker_epochs.get(&id).copied()
+    }
+
     /// A follower that its leader adds to the ISR has the leader's log, whatever its disk held.
-    pub(super) fn note_caught_up_followers(&mut self, key: (Uuid, i32), now: &PartitionImage) {
-        let Some((dir, before)) = self.partitions.get(&key) else {
-            return;
+    pub(super) fn note_caught_up_followers(
+        &mut self,
+        (key, dir): ((Uuid, i32), &str),
+        now: &PartitionImage,
+    ) {
+        let (stale, mut joined): (Vec<i32>, Vec<i32>) = now
+            .isr
+            .iter()
+            .partition(|id| self.has_stale_registration(**id));
+        let Some((_, before)) = self.partitions.get(&key) else {
+            let mishandled = &mut self.cluster.losses.mishandled;
+            return mishandled.entry(dir.to_owned()).or_default().extend(stale);
         };
-        // An expansion from before the disk changed can be committed afterwards.
-        let has_registered = |id: &i32| {
-            let server = self.cluster.server(*id);
-            server.is_some_and(|it| it.mishandled_in != self.broker_epochs.get(id).copied())
-        };
-        let mut joined = now.isr.to_vec();
-        joined.retain(|id| *id != now.leader && !before.isr.contains(id) && has_registered(id));
+        joined.retain(|id| *id != now.leader && !before.isr.contains(id));
         let has_joined = |id: &i32| joined.contains(id);
         self.mishandled_members
             .retain(|(name, id)| name != dir || !has_joined(id));

@@ -6,7 +6,10 @@ use std::collections::BTreeMap;
 use ottla::storage::TopicPartition;
 use ottla_core::{log::snapshot, partition::Offsets};
 
-use super::{CommittedLog, GroundTruth, Handle, losses::history_of};
+use super::{
+    CommittedLog, GroundTruth, Handle, Server,
+    losses::{history_of, topic_of},
+};
 use crate::comparisons;
 
 pub(super) const NAME: &str = "wrong_replica_state";
@@ -61,6 +64,22 @@ impl GroundTruth {
             .filter_map(|id| self.offsets_on(id, topic, index))
             .map(|it| it.leader_epoch);
         epochs.next().filter(|first| epochs.all(|it| it == *first))
+    }
+
+    /// Whether every running broker knows the current leaders of a topic.
+    pub(crate) fn are_leaders_known(&self, topic: &str) -> bool {
+        let mut brokers = self.cluster.servers.iter().filter_map(Server::running);
+        brokers.all(|broker| {
+            let image = broker.metadata.cache.image();
+            let mut partitions = self
+                .partitions
+                .iter()
+                .filter(|it| topic_of(&it.1.0) == topic);
+            partitions.all(|((_, index), (_, newest))| {
+                let own = image.topic(topic).and_then(|it| it.partition(*index));
+                own.is_none_or(|it| it.leader_epoch == newest.leader_epoch)
+            })
+        })
     }
 
     /// The [agreed](Self::agreed_epoch) leader epoch, and the earliest offset of that leader.

@@ -20,7 +20,7 @@ use super::{GroupClient, ledger, until_stopped};
 use crate::{
     ground_truth,
     random::SimRandom,
-    settings::{QUEUE, QUEUE_PARTITIONS},
+    settings::{OFFSETS, QUEUE, QUEUE_PARTITIONS},
     workload::coordinator::CoordinatorClient,
 };
 
@@ -146,6 +146,8 @@ impl Thread {
             warmup_tasks: is_full.then(Vec::new),
             ..Default::default()
         };
+        // As in Kafka, a deposed coordinator answers a heartbeat that needs no write.
+        let is_proof = ground_truth::with(|it| it.are_leaders_known(OFFSETS)) == Some(true);
         let sent = ledger(|it| it.next_sequence());
         let Some(response) = self
             .coordinator
@@ -157,7 +159,9 @@ impl Thread {
         };
         match response.error_code.into() {
             ErrorCode::None => {
-                self.own.check(|it| it.on_confirmed(&self.own.holder, sent));
+                if is_proof {
+                    self.own.check(|it| it.on_confirmed(&self.own.holder, sent));
+                }
                 self.reported = Some(self.owned.clone());
                 self.adopt(response);
             }
