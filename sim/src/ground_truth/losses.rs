@@ -38,7 +38,10 @@ pub(crate) struct Losses {
     pub(crate) destroyed: BTreeSet<String>,
     /// The partition, the leader epoch and the first lost offset of each unclean election.
     elections: Vec<((Uuid, i32), i32, i64)>,
-    /// The leader epoch of each such election whose winner has not begun to lead.
+    /// The partitions without a leader whose only complete replicas a cancelled reassignment has
+    /// removed. Their next election is unclean.
+    abandoned: BTreeSet<(Uuid, i32)>,
+    /// The leader epoch of each unclean election whose winner has not begun to lead.
     pending_elections: BTreeMap<(Uuid, i32), i32>,
 }
 
@@ -184,14 +187,20 @@ impl GroundTruth {
             .get(&key)
             .and_then(|it| fenced_winner(&it.1, now));
         let now = fenced.as_ref().unwrap_or(now);
-        let Some((dir, _)) = self
-            .partitions
-            .get(&key)
-            .filter(|it| is_unclean(&it.1, now))
-        else {
+        let Some((dir, before)) = self.partitions.get(&key) else {
             return;
         };
         let (losses, topic) = (&mut self.cluster.losses, topic_of(dir));
+        if now.leader().is_none() {
+            let mut complete = before.isr.iter().chain(&before.eligible_leader_replicas);
+            if !before.isr.is_empty() && !complete.any(|it| now.has_replica(*it)) {
+                losses.abandoned.insert(key);
+            }
+            return;
+        }
+        if !losses.abandoned.remove(&key) && !is_unclean(before, now) {
+            return;
+        }
         let is_permitted =
             losses.requested.remove(dir) || allows_unclean(image, &self.cluster.scenario, topic);
         if losses.has_converged || !is_permitted {

@@ -93,6 +93,10 @@ impl<I: Io> PartitionHandle<I> {
                 }
                 plan_lookup(machine, spec, isolation, timeout)
             })?;
+            let is_remote = matches!(
+                lookup,
+                Lookup::Since(.., Some(_)) | Lookup::Largest(_, Some(_))
+            );
             let found = match lookup {
                 Lookup::Found(listed) => return Ok(listed),
                 Lookup::Since(timestamp, plan, remote) => {
@@ -102,6 +106,10 @@ impl<I: Io> PartitionHandle<I> {
             };
             match found {
                 _ if self.must_read_again(generation, 0).await => {}
+                // The leader epoch has ended. The gaps and the record's epoch were in its manifest.
+                Ok(_) if is_remote && self.query(|it| Ok(it.manifest().is_none()))? => {
+                    self.await_manifest().await;
+                }
                 // The local search may have skipped a segment that is now only in tiered storage.
                 Ok(found)
                     if found.is_none_or(|it| it.0 >= local_start)
