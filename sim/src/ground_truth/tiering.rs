@@ -413,12 +413,6 @@ impl GroundTruth {
         self.tiers.logs.values().any(|it| it.dir == dir)
     }
 
-    /// Whether an operator has deleted this partition's manifest, or restored an earlier one.
-    pub(crate) fn has_restored_manifest(&self, dir: &str) -> bool {
-        let mut logs = self.tiers.logs.values();
-        logs.any(|it| it.dir == dir && it.was_restored())
-    }
-
     /// `None` unless the partition is tiered, has lost nothing, and all brokers know its leader.
     pub(crate) fn tier(&self, dir: &str) -> Option<Tier> {
         let (key, log) = self.tiers.logs.iter().find(|it| it.1.dir == dir)?;

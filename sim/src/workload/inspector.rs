@@ -137,11 +137,10 @@ async fn list_offsets(client: &ModelClient, admin: &Admin<SimIo>, random: &mut S
         // Another leader may have deleted less.
         let epoch = leader_start(&partition).map(|it| it.0);
         let start = start.filter(|it| Some(it.0) == epoch).map_or(0, |it| it.1);
-        let is_restored = ground_truth::with(|it| it.has_restored_manifest(&partition.to_string()));
         let error = with_log(&partition, history, |log| {
             comparisons::count(WRONG_OFFSET);
             find_error(log, spec, (start, before, end_of(log)), found)
-                .or_else(|| find_wrong_epoch(log, found, is_restored == Some(true)))
+                .or_else(|| find_wrong_epoch(log, found))
         });
         if let Some(error) = error.flatten() {
             client.report(
@@ -199,20 +198,13 @@ fn find_error(
 }
 
 /// Checks the leader epoch of a lookup by time. A leader may not know that of a record which was
-/// deleted meanwhile, or which a restored manifest lacks.
-fn find_wrong_epoch(
-    log: &CommittedLog,
-    found: OffsetAndTimestamp,
-    is_restored: bool,
-) -> Option<String> {
+/// deleted meanwhile.
+fn find_wrong_epoch(log: &CommittedLog, found: OffsetAndTimestamp) -> Option<String> {
     let batch = log
         .batch_at(found.offset)
         .filter(|_| found.timestamp >= 0)?;
-    let (epoch, may_be_unknown) = (
-        batch.partition_leader_epoch,
-        is_restored || found.offset < log.start,
-    );
-    (found.leader_epoch != epoch && !(found.leader_epoch == -1 && may_be_unknown))
+    let (epoch, is_deleted) = (batch.partition_leader_epoch, found.offset < log.start);
+    (found.leader_epoch != epoch && !(found.leader_epoch == -1 && is_deleted))
         .then(|| format!("that record has leader epoch {epoch}"))
 }
 
