@@ -121,9 +121,14 @@ impl<I: Io> PartitionHandle<I> {
                 found => break found?,
             }
         };
-        let Some((offset, timestamp)) = found else {
-            return Ok(ListedOffset::NONE);
-        };
+        found.map_or(Ok(ListedOffset::NONE), |it| self.with_epoch(spec, it))
+    }
+
+    fn with_epoch(
+        &self,
+        spec: OffsetSpec,
+        (offset, timestamp): (i64, i64),
+    ) -> Result<ListedOffset, ReadError> {
         let leader_epoch = self.query(|machine| {
             // A lost record may have been the first at that time.
             let is_later = matches!(spec, OffsetSpec::Timestamp(at) if at < timestamp);
