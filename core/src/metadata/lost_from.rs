@@ -3,6 +3,10 @@
 //! An assignment to [`Uuid::LOST_DIR`] overwrites the replica's directory. Without it, an empty log
 //! that returns on its own disk would look like one on a new disk. Every node derives it from the
 //! partition's changes. Snapshots keep it in a tagged field, which Kafka ignores.
+//!
+//! A broker with several directories may fail to create a replica before it has assigned one. It
+//! reports the replica as intact, which keeps it in the ELR. Such a replica is lost from
+//! [`Uuid::UNASSIGNED_DIR`], and may return in any directory, like one that was never reported.
 
 use alloc::{boxed::Box, vec::Vec};
 
@@ -27,9 +31,12 @@ impl PartitionImage {
             return;
         };
         let replicas = change.replicas.as_deref().unwrap_or(&self.replicas);
+        let eligible = change.eligible_leader_replicas.as_deref();
+        let eligible = eligible.unwrap_or(&self.eligible_leader_replicas);
         let entry = |(&id, directory): (&i32, &Uuid)| match self.directory(id)? {
             _ if *directory != Uuid::LOST_DIR => None,
             Uuid::LOST_DIR => self.lost_from.iter().copied().find(|it| it.0 == id),
+            Uuid::UNASSIGNED_DIR if !eligible.contains(&id) => None,
             before => Some((id, before)),
         };
         self.lost_from = replicas.iter().zip(directories).filter_map(entry).collect();

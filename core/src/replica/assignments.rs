@@ -309,7 +309,8 @@ impl Assignments {
         let never_created = local.never_created;
         let had_records = replica.is_some_and(|replica| replica.had_records);
         let is_back = replica.is_some_and(|replica| !replica.is_new)
-            && (local.directory).is_some_and(|it| partition.was_lost_from(self.me, it));
+            && (local.directory).is_some_and(|it| partition.was_lost_from(self.me, it))
+            || partition.was_lost_from(self.me, Uuid::UNASSIGNED_DIR);
         let changed_disk = may_have_changed_disk(
             before,
             local.directory,

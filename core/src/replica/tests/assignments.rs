@@ -458,6 +458,28 @@ fn empty_lost_replica_is_offered_after_a_restart_only_on_its_own_disk() {
 }
 
 #[test]
+fn replica_that_was_never_assigned_is_offered_after_a_restart_only_if_it_was_intact() {
+    for was_intact in [true, false] {
+        let mut world = World::latest();
+        for directory in [Uuid::UNASSIGNED_DIR, Uuid::LOST_DIR] {
+            let change = PartitionChangeRecord {
+                topic_id: TOPIC,
+                partition_id: 0,
+                leader: -1,
+                directories: Some(vec![directory; 2]),
+                eligible_leader_replicas: Some(Vec::from_iter(was_intact.then_some(ME))),
+                ..Default::default()
+            };
+            world.replay(&change.into());
+        }
+        (world.replica.is_empty, world.replica.is_new) = (true, true);
+        world.mark_dirty();
+        let reported = world.request.map(|it| it[0].id);
+        assert_eq!(reported, was_intact.then_some(world.disk));
+    }
+}
+
+#[test]
 fn failed_request_is_retried_with_a_growing_back_off() {
     let mut world = World::latest();
     world.apply(Event::SetFault(Some(Fault::Offline)));
