@@ -35,6 +35,10 @@ impl Harness {
             transactional_id: node_name.to_owned(),
             levels: scenario.cluster.levels().unwrap_or_default(),
             is_fault_free: self.is_undisturbed(),
+            id_expiration: (scenario.cluster.config)
+                .get("transactional.id.expiration.ms")
+                .and_then(|it| it.trim().parse().ok())
+                .map(Duration::from_millis),
             duration: scenario.workload.duration.0,
         }
     }

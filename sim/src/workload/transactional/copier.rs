@@ -9,7 +9,7 @@ use ottla_client::{
     consumer::{AutoOffsetReset, Consumer, ConsumerConfig, GroupProtocol},
     producer::{Producer, Record, TransactionError, TransactionalProducer},
 };
-use ottla_core::metadata::features::GROUP_VERSION;
+use ottla_core::{metadata::features::GROUP_VERSION, time::Instant};
 use ottla_io::Clock as _;
 use tokio::sync::watch;
 
@@ -26,6 +26,8 @@ struct Copier {
     plan: TransactionPlan,
     random: SimRandom,
     transactions: u32,
+    /// The coordinator has updated the transactional id at this time or later.
+    used_at: Instant,
 }
 
 /// Runs until `stop` is set.
@@ -37,12 +39,14 @@ pub(crate) async fn run(plan: TransactionPlan, random: SimRandom, mut stop: watc
         plan,
         random,
         transactions: 0,
+        used_at: io.now().monotonic,
     };
     let copies = async {
         loop {
             if let Err(error) = copier.session().await
                 && copier.plan.is_fault_free
                 && io.now().monotonic < undisturbed_until
+                && !copier.has_expired(&*error)
             {
                 let detail = format!("{}: {error}", copier.plan.transactional_id);
                 copier.plan.client.report(FAILED, detail);
@@ -54,6 +58,13 @@ pub(crate) async fn run(plan: TransactionPlan, random: SimRandom, mut stop: watc
 }
 
 impl Copier {
+    /// Whether the coordinator may have forgotten the id, because the copier had no input.
+    fn has_expired(&self, error: &(dyn Error + 'static)) -> bool {
+        let idle = self.plan.client.io.now().monotonic.since(self.used_at);
+        error.downcast_ref() == Some(&TransactionError::Fenced)
+            && self.plan.id_expiration.is_some_and(|limit| idle >= limit)
+    }
+
     /// Copies until the producer is unusable.
     async fn session(&mut self) -> Result<(), Box<dyn Error + Send + Sync>> {
         let (io, bootstrap) = (
@@ -67,6 +78,7 @@ impl Copier {
         let builder = Producer::builder(io.clone(), [&bootstrap])
             .client(client.clone())
             .delivery_timeout(Duration::from_secs(10));
+        self.used_at = io.now().monotonic;
         let mut producer = builder
             .transactional(self.plan.transactional_id.as_str(), TIMEOUT)
             .await?;
@@ -134,7 +146,9 @@ impl Copier {
             };
             offsets.insert(TopicPartition::new(input.topic, input.partition), offset);
         }
+        let sent_at = self.plan.client.io.now().monotonic;
         producer.send_offsets(&group, &offsets).await?;
+        self.used_at = sent_at;
         if self.random.chance(1, 15) {
             return Ok(false);
         }

@@ -36,6 +36,8 @@ pub(crate) struct TransactionPlan {
     /// The feature levels with which the cluster was formatted.
     pub(crate) levels: Levels,
     pub(crate) is_fault_free: bool,
+    /// `transactional.id.expiration.ms`, if the scenario sets it.
+    pub(crate) id_expiration: Option<Duration>,
     /// How long the workload runs before the final checks, which may restart a broker.
     pub(crate) duration: Duration,
 }
