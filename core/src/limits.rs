@@ -283,6 +283,11 @@ pub const CONTROLLER_REQUESTS_WAITING_MAX: usize = 256;
 /// Topics whose automatic creation is in flight. A client that requests more has to retry.
 pub const TOPICS_IN_CREATION_MAX: usize = 1000;
 
+/// Replicas that a broker does not host yet, and whose log directory AlterReplicaLogDirs has named.
+/// The broker places others itself; the reassignment tool's retry then moves them.
+#[doc(hidden)]
+pub const PREFERRED_LOG_DIRS_MAX: usize = 100_000;
+
 /// Published metadata deltas by which a subscriber may lag before it must process the whole image.
 pub const METADATA_DELTAS_WAITING_MAX: usize = 1024;
 

@@ -13,6 +13,7 @@ pub(crate) mod application;
 mod clients;
 mod compaction;
 mod convergence;
+mod dead_letters;
 mod faults;
 mod final_read;
 mod groups;

@@ -218,6 +218,9 @@ impl Server {
                 overrides.insert("log.retention.ms".to_owned(), "-1".to_owned());
             }
             overrides.extend(cluster.config.clone());
+            if cluster.separate_files {
+                overrides.retain(|key, _| entry.member.reads(key));
+            }
             let format_options = BootstrapSettings {
                 voters: match entry.member.is_controller && cluster.dynamic_quorum {
                     true => InitialVoters::Named(

@@ -17,6 +17,9 @@ pub(crate) const TABLE: &str = "txn-table";
 /// The topic that consumer, share and streams groups consume.
 pub(crate) const QUEUE: &str = "queue";
 pub(crate) const QUEUE_PARTITIONS: i32 = 4;
+/// The share group's dead-letter topic.
+pub(crate) const DEAD_LETTERS: &str = "dlq.queue";
+pub(crate) const DEAD_LETTER_PARTITIONS: i32 = 2;
 /// `group.share.delivery.count.limit` in the simulator.
 pub(crate) const DELIVERY_LIMIT: i16 = 10;
 /// `group.share.record.lock.duration.ms` in the simulator.

@@ -38,9 +38,9 @@ use clocks::Clocks;
 
 const USAGE: &str = "usage: cargo xtask interop [--against ADDRESS | --install] [--rotate N] [--full | SUITE...]
 --rotate N adds N of the slow suites, chosen by the commit
-suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, procedures, rebalance, takeover, security, authorization, secure-takeover, compaction, compacted-readers, transactions, groups, group-errors, monitoring, console, dev-examples, dev-faults, kills, power-loss, picture, loader, hadoop, lake, tiered";
+suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, procedures, rebalance, takeover, security, authorization, secure-takeover, compaction, compacted-readers, transactions, groups, group-errors, dead-letters, monitoring, console, dev-examples, dev-faults, kills, power-loss, picture, loader, hadoop, lake, tiered";
 
-const SUITES: [&str; 33] = [
+const SUITES: [&str; 34] = [
     "python",
     "franz",
     "sarama",
@@ -65,6 +65,7 @@ const SUITES: [&str; 33] = [
     TRANSACTIONS,
     GROUPS,
     GROUP_ERRORS,
+    DEAD_LETTERS,
     MONITORING,
     KILLS,
     POWER_LOSS,
@@ -77,7 +78,7 @@ const SUITES: [&str; 33] = [
 ];
 
 /// The suites that run only with `--full` or `--rotate`, or by name.
-const SLOW: [&str; 22] = [
+const SLOW: [&str; 23] = [
     TIERED,
     POWER_LOSS,
     DEV_FAULTS,
@@ -86,6 +87,7 @@ const SLOW: [&str; 22] = [
     KAFKA_DIR,
     AUTHORIZATION,
     GROUP_ERRORS,
+    DEAD_LETTERS,
     "tools",
     COMPACTION,
     TRANSACTIONS,
@@ -152,6 +154,8 @@ const TRANSACTIONS: &str = "transactions";
 const GROUPS: &str = "groups";
 /// Compares the responses to valid and invalid requests of those groups with Kafka's.
 const GROUP_ERRORS: &str = "group-errors";
+/// Kills brokers while Java share consumers reject records, and compares dead letters with Kafka's.
+const DEAD_LETTERS: &str = "dead-letters";
 /// Has Prometheus scrape three nodes, and checks the alert rules and the dashboard.
 const MONITORING: &str = "monitoring";
 /// Uses the web console of three nodes in a browser.
@@ -163,7 +167,7 @@ const DEV_FAULTS: &str = "dev-faults";
 /// Tiers a topic of three nodes to SeaweedFS, and replaces a node. It needs `micromamba`.
 const TIERED: &str = "tiered";
 /// The suites that start their own nodes. They take the binary and a directory.
-const WITH_OWN_NODES: [&str; 19] = [
+const WITH_OWN_NODES: [&str; 20] = [
     COMPACTED_READERS,
     TIERED,
     DEV_EXAMPLES,
@@ -173,6 +177,7 @@ const WITH_OWN_NODES: [&str; 19] = [
     TRANSACTIONS,
     GROUPS,
     GROUP_ERRORS,
+    DEAD_LETTERS,
     COMPACTION,
     KAFKA_DIR,
     CONFIGS,
@@ -197,7 +202,7 @@ const WITH_GO: [&str; 7] = [
 const GO_PROGRAMS: &str =
     "./franz ./sarama ./secured ./copier ./commits ./member ./groups ./writer ./reader";
 /// The suites that need Python packages.
-const WITH_PACKAGES: [&str; 18] = [
+const WITH_PACKAGES: [&str; 19] = [
     COMPACTED_READERS,
     TIERED,
     LAKE,
@@ -207,6 +212,7 @@ const WITH_PACKAGES: [&str; 18] = [
     TRANSACTIONS,
     GROUPS,
     GROUP_ERRORS,
+    DEAD_LETTERS,
     COMPACTION,
     "python",
     CLUSTER,

@@ -35,6 +35,8 @@ pub enum RecordFault {
 /// The fields before a record's key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RecordPrefix {
+    /// The length of all fields after this one.
+    pub(super) len: usize,
     pub(super) attributes: u8,
     pub(super) timestamp_delta: i64,
     pub(super) offset_delta: i32,
@@ -69,6 +71,7 @@ pub(super) trait Source {
     fn prefix(&mut self) -> Result<RecordPrefix, RecordFault> {
         let (len, start) = (self.length()?, self.position());
         Ok(RecordPrefix {
+            len,
             attributes: self.byte()?,
             timestamp_delta: self.varlong()?,
             offset_delta: self.varint()?,

@@ -22,6 +22,8 @@ pub(super) struct Scan {
     /// Whether each record's offset delta equals its index.
     pub(super) is_consecutive: bool,
     pub(super) has_missing_key: bool,
+    /// The length of the largest record, if the batch is compressed.
+    pub(super) record_bytes_max: usize,
     /// The first [`RECORD_ERRORS_MAX`] records that break a rule of the topic.
     pub(super) violations: Vec<RecordViolation>,
 }
@@ -38,6 +40,7 @@ impl Scan {
             max_timestamp: Timestamp::NONE.0,
             is_consecutive: true,
             has_missing_key: false,
+            record_bytes_max: 0,
             violations: Vec::new(),
         }
     }
@@ -50,7 +53,7 @@ impl Scan {
 
     /// Reads all records of an uncompressed batch.
     pub(super) fn slice(&mut self, mut records: &[u8]) -> Result<(), ValidationError> {
-        let result = self.whole_records(&mut records);
+        let result = self.whole_records::<false>(&mut records);
         self.end(result, records)
     }
 
@@ -64,7 +67,7 @@ impl Scan {
         loop {
             let mut chunk = stream.buffered();
             let len = chunk.len();
-            let is_done = self.whole_records(&mut chunk).is_ok();
+            let is_done = self.whole_records::<true>(&mut chunk).is_ok();
             let read = len - chunk.len();
             stream.skip(read)?;
             if is_done {
@@ -72,15 +75,22 @@ impl Scan {
             }
             // This record continues in the next chunk, or it is malformed and fails again.
             let (prefix, has_key) = stream.record()?;
+            self.record_bytes_max = self.record_bytes_max.max(prefix.len);
             self.add(prefix, has_key)?;
         }
     }
 
     /// Reads records until all are read or one fails. `bytes` then starts at that record.
-    fn whole_records(&mut self, bytes: &mut &[u8]) -> Result<(), RecordFault> {
+    fn whole_records<const IS_COMPRESSED: bool>(
+        &mut self,
+        bytes: &mut &[u8],
+    ) -> Result<(), RecordFault> {
         let mut rest = *bytes;
         while self.index < self.count {
             let (prefix, has_key) = rest.record()?;
+            if IS_COMPRESSED {
+                self.record_bytes_max = self.record_bytes_max.max(prefix.len);
+            }
             self.add(prefix, has_key)?;
             *bytes = rest;
         }

@@ -51,6 +51,8 @@ pub struct Rules {
     pub max_message_bytes: usize,
     /// See [`super::BATCH_DECOMPRESSED_BYTES_MAX`].
     pub decompressed_bytes_max: usize,
+    /// `max.decompressed.message.bytes`.
+    pub(crate) record_bytes_max: usize,
     /// Whether the topic is compacted.
     pub requires_keys: bool,
     /// `message.timestamp.type`.
@@ -177,6 +179,12 @@ pub enum ValidationError {
         /// The limit.
         max: usize,
     },
+    /// A record of a compressed batch is too large.
+    #[error("a record exceeds max.decompressed.message.bytes ({max}) when it is decompressed")]
+    RecordTooLarge {
+        /// `max.decompressed.message.bytes`.
+        max: usize,
+    },
     /// The rewritten batch is too large.
     #[error("the batch exceeds max.message.bytes ({max}) when stored with compression {codec}")]
     RewrittenTooLarge {
@@ -208,6 +216,7 @@ impl ValidationError {
             Self::Undecodable { .. }
             | Self::Malformed { .. }
             | Self::OffsetDeltas
+            | Self::RecordTooLarge { .. }
             | Self::Violations(_) => ErrorCode::InvalidRecord,
             Self::DecompressedTooLarge { .. } | Self::RewrittenTooLarge { .. } => {
                 ErrorCode::MessageTooLarge
@@ -258,6 +267,10 @@ pub fn validate(
     let is_portable = batch.scan(&mut scan)?;
     if !scan.is_consecutive && codec != Compression::None && target == codec {
         return Err(ValidationError::OffsetDeltas);
+    }
+    if codec != Compression::None && scan.record_bytes_max > rules.record_bytes_max {
+        let max = rules.record_bytes_max;
+        return Err(ValidationError::RecordTooLarge { max });
     }
     if scan.has_missing_key {
         return Err(ValidationError::Violations(scan.violations));

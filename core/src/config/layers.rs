@@ -109,6 +109,14 @@ impl<'a> Layers<'a> {
             .find_map(|found| key.parse(&found.value?).ok())
     }
 
+    /// Whether the file or the dynamic configuration has the broker key `name`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_set(&self, name: &str) -> bool {
+        let layers = [self.broker, self.cluster, self.file];
+        layers.iter().any(|entries| entries.contains_key(name))
+    }
+
     fn push_broker(&self, name: &'a str, factor: i64, found: &mut Vec<Found<'a>>) {
         let layers = [
             (self.broker, Source::DynamicBroker),

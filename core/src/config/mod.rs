@@ -207,6 +207,9 @@ pub enum Reason {
     /// A listener that does not parse.
     #[error("{0}")]
     Listener(listeners::ListenerError),
+    /// The number is above the maximum.
+    #[error("Value must be no more than {0}")]
+    Above(i64),
 }
 
 fn kind_in_words(kind: Kind) -> &'static str {
@@ -292,13 +295,15 @@ impl Key {
             (Valid::AtLeast(min), Value::Double(number)) if *number < min as f64 => {
                 Err(Reason::Below(min))
             }
-            (Valid::Between(min, max), Value::Integer(number)) if !(min..=max).contains(number) => {
-                Err(Reason::Outside(min, max))
+            (Valid::Between(min, _), Value::Integer(number)) if *number < min => {
+                Err(Reason::Below(min))
+            }
+            (Valid::Between(_, max), Value::Integer(number)) if *number > max => {
+                Err(Reason::Above(max))
             }
             // Kafka accepts NaN.
-            (Valid::Fraction, Value::Double(number)) if *number < 0.0 || *number > 1.0 => {
-                Err(Reason::NotAFraction)
-            }
+            (Valid::Fraction, Value::Double(number)) if *number < 0.0 => Err(Reason::Below(0)),
+            (Valid::Fraction, Value::Double(number)) if *number > 1.0 => Err(Reason::Above(1)),
             (Valid::GzipLevel, Value::Integer(number))
                 if *number != -1 && !(1..=9).contains(number) =>
             {
@@ -465,7 +470,7 @@ mod tests {
         );
         assert_eq!(
             reject("min.cleanable.dirty.ratio", "1.5").reason,
-            Reason::NotAFraction
+            Reason::Above(1)
         );
         assert!(matches!(
             reject("cleanup.policy", "shred").reason,

@@ -86,6 +86,13 @@ impl ResourceConfigKey {
                 Some(("by_duration", duration)) if is_duration(duration) => Ok(value.into()),
                 _ => reject("Must be earliest, latest or by_duration:PnDTnHnMn.nS"),
             },
+            _ if self.name == "errors.deadletterqueue.topic.name" => match java_trim(text) {
+                name if name.starts_with("__") => Err((
+                    ErrorCode::InvalidConfig,
+                    format!("{}: DLQ topic name must not start with '__'", self.name),
+                )),
+                name => Ok(name.into()),
+            },
             (Kind::Boolean, _) if self.allowed.contains(&lower_case.as_str()) => Ok(lower_case),
             _ if self.allowed.contains(&value) => Ok(value.into()),
             _ => reject(&format!(
@@ -158,6 +165,8 @@ pub static GROUP_KEYS: &[ResourceConfigKey] = &[
     number("consumer.assignment.interval.ms", "1000", "group.consumer.assignment.interval.ms", 0).doc("The minimum time in milliseconds between two assignments of a consumer group."),
     number("consumer.heartbeat.interval.ms", "5000", "group.consumer.heartbeat.interval.ms", 1).doc("How often a member of a consumer group must send a heartbeat, in milliseconds."),
     number("consumer.session.timeout.ms", "45000", "group.consumer.session.timeout.ms", 1).doc("The time in milliseconds without a heartbeat after which a member of a consumer group is removed."),
+    text("errors.deadletterqueue.copy.record.enable", Kind::Boolean, "false", "", &["true", "false"]).doc("Whether a dead letter has the key and value of its record, and not only headers that locate it."),
+    text("errors.deadletterqueue.topic.name", Kind::String, "", "", &[]).doc("The topic to which a share group writes a dead letter for each record that is rejected or reaches the delivery limit. Empty for none."),
     number("share.assignment.interval.ms", "1000", "group.share.assignment.interval.ms", 0).doc("The minimum time in milliseconds between two assignments of a share group."),
     text("share.auto.offset.reset", Kind::String, "latest", "", &[]).doc("Where a share group starts to read a partition: `earliest`, `latest`, or `by_duration:` and an ISO 8601 duration (PT1H) for records that are not older than it."),
     number("share.delivery.count.limit", "5", "group.share.delivery.count.limit", 2).doc("The maximum number of delivery attempts for a record in a share group."),
@@ -168,6 +177,7 @@ pub static GROUP_KEYS: &[ResourceConfigKey] = &[
     text("share.renew.acknowledge.enable", Kind::Boolean, "true", "", &["true", "false"]).doc("Whether members of a share group may renew the lock of a record."),
     number("share.session.timeout.ms", "45000", "group.share.session.timeout.ms", 1).doc("The time in milliseconds without a heartbeat after which a member of a share group is removed."),
     number("streams.assignment.interval.ms", "1000", "group.streams.assignment.interval.ms", 0).doc("The minimum time in milliseconds between two assignments of a streams group."),
+    text("streams.assignor.name", Kind::String, "sticky", "group.streams.assignors", &["sticky"]).doc("The assignor of a streams group's tasks."),
     number("streams.heartbeat.interval.ms", "5000", "group.streams.heartbeat.interval.ms", 1).doc("How often a member of a streams group must send a heartbeat, in milliseconds."),
     number("streams.initial.rebalance.delay.ms", "3000", "group.streams.initial.rebalance.delay.ms", 0).doc("How many milliseconds a new streams group waits for more members before its first assignment."),
     number("streams.num.standby.replicas", "0", "group.streams.num.standby.replicas", 0).doc("How many standby copies of each task's state a streams group keeps."),

@@ -11,6 +11,10 @@ use super::{
     listener_suffix,
 };
 
+/// The log directories of a broker that get no new partitions (KIP-1066).
+#[doc(hidden)]
+pub const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
+
 /// A condition on the effective values of broker keys.
 pub(crate) struct Rule {
     /// The keys that the rule reads. The first is named in the error, and is the first to be
@@ -57,11 +61,14 @@ pub(crate) static RULES: &[Rule] = &[
     always(&["max.connections"], admits_clients),
     always(&["max.connection.creation.rate"], admits_clients),
     always(&[PER_IP, OVERRIDES], admits_a_host),
+    always(&[CORDONED_LOG_DIRS], wildcard_stands_alone),
     always(&["log.cleaner.threads"], has_a_thread),
     always(&["log.cleaner.dedupe.buffer.size", "log.cleaner.threads"], buffer_per_thread),
     always(&["log.cleaner.min.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms"], at_most),
     dynamic_only(&["log.local.retention.ms", "log.retention.ms"], local_retention),
     dynamic_only(&["log.local.retention.bytes", "log.retention.bytes"], local_retention),
+    dynamic_only(&["log.remote.copy.lag.ms", "log.local.retention.ms", "log.retention.ms"], copy_lag),
+    dynamic_only(&["log.remote.copy.lag.bytes", "log.local.retention.bytes", "log.retention.bytes"], copy_lag),
     dynamic_only(&["group.consumer.assignment.interval.ms", "group.consumer.min.assignment.interval.ms", "group.consumer.max.assignment.interval.ms"], between),
     dynamic_only(&["group.share.assignment.interval.ms", "group.share.min.assignment.interval.ms", "group.share.max.assignment.interval.ms"], between),
     dynamic_only(&["group.streams.assignment.interval.ms", "group.streams.min.assignment.interval.ms", "group.streams.max.assignment.interval.ms"], between),
@@ -169,6 +176,14 @@ fn number(layers: &Layers<'_>, key: &str) -> Option<i64> {
 
 const NO_CLIENT: &str = "Value must be at least 1, or no client could connect";
 
+fn wildcard_stands_alone(layers: &Layers<'_>, keys: &[&'static str]) -> Option<String> {
+    let Value::List(names) = layers.broker_value(keys[0])? else {
+        return None;
+    };
+    (names.len() > 1 && names.iter().any(|name| name == "*"))
+        .then(|| "Must be '*' or a list of directories, but not both".into())
+}
+
 fn admits_clients(layers: &Layers<'_>, keys: &[&'static str]) -> Option<String> {
     (number(layers, keys[0])? == 0).then(|| NO_CLIENT.into())
 }
@@ -214,6 +229,21 @@ fn local_retention(layers: &Layers<'_>, keys: &[&'static str]) -> Option<String>
     }
 }
 
+fn copy_lag(layers: &Layers<'_>, keys: &[&'static str]) -> Option<String> {
+    let retention = match number(layers, keys[1])? {
+        -2 => number(layers, keys[2])?,
+        local => local,
+    };
+    exceeds_retention(number(layers, keys[0])?, (keys[1], retention))
+}
+
+/// An upload that waits for longer than the local retention would keep segments on the disk.
+pub(crate) fn exceeds_retention(lag: i64, (key, retention): (&str, i64)) -> Option<String> {
+    (0..lag)
+        .contains(&retention)
+        .then(|| format!("Value must not exceed {key} (effective value: {retention})"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::broker_key;
@@ -257,6 +287,8 @@ mod tests {
             "log.cleaner.min.compaction.lag.ms=2 log.cleaner.max.compaction.lag.ms=1",
             "log.local.retention.ms=604800001",
             "log.local.retention.bytes=-1 log.retention.bytes=0",
+            "log.remote.copy.lag.ms=604800001",
+            "log.remote.copy.lag.bytes=3 log.local.retention.bytes=2",
             "group.share.assignment.interval.ms=15001",
             "num.io.threads=17",
             "num.io.threads=3",

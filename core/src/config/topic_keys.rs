@@ -1,4 +1,4 @@
-//! The topic configuration keys (Kafka 4.3's `LogConfig`), and the broker keys that supply their
+//! The topic configuration keys (Kafka 4.4's `LogConfig`), and the broker keys that supply their
 //! defaults.
 
 use super::{
@@ -18,6 +18,7 @@ pub static TOPIC_KEYS: &[Key] = &[
     key("compression.type", String, Some("producer"), OneOf(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]), Topic).doc("How batches are stored: as the producer sent them (`producer`), recompressed with the named codec, or `uncompressed`."),
     key("compression.zstd.level", Int, Some("3"), Between(-131072, 22), Topic).doc("Compression level used if this topic's `compression.type` is zstd."),
     key("delete.retention.ms", Long, Some("86400000"), AtLeast(0), Topic).doc("How long a tombstone stays readable in a compacted topic, in milliseconds."),
+    key("errors.deadletterqueue.group.enable", Boolean, Some("false"), Any, Topic).doc("Whether share groups may write their dead letters to this topic."),
     key("file.delete.delay.ms", Long, Some("60000"), AtLeast(0), Topic).doc("Delay before a deleted segment's files are removed from disk, in milliseconds."),
     key("flush.messages", Long, Some("1"), AtLeast(1), Topic).doc("Number of records after which a log is synced. With 1, every acknowledged write is synced. The largest value leaves syncing to the operating system."),
     key("flush.ms", Long, Some("9223372036854775807"), AtLeast(0), Topic).doc("Time after which the log is synced, in milliseconds."),
@@ -28,6 +29,7 @@ pub static TOPIC_KEYS: &[Key] = &[
     key("local.retention.bytes", Long, Some("-2"), AtLeast(-2), Topic).doc("Bytes per partition retained on local disk with tiered storage; -2 uses `retention.bytes`."),
     key("local.retention.ms", Long, Some("-2"), AtLeast(-2), Topic).doc("How long segments are retained on local disk with tiered storage, in milliseconds; -2 uses `retention.ms`."),
     key("max.compaction.lag.ms", Long, Some("9223372036854775807"), AtLeast(1), Topic).doc("Maximum time before a record becomes eligible for compaction, in milliseconds."),
+    key("max.decompressed.message.bytes", Int, Some("2147483639"), Between(1, 2147483639), Topic).doc("Maximum size of one record of a compressed batch when it is decompressed, in bytes."),
     key("max.message.bytes", Int, Some("1048588"), AtLeast(0), Topic).doc("Maximum size of a record batch, in bytes."),
     key("message.timestamp.after.max.ms", Long, Some("3600000"), AtLeast(0), Topic).doc("How far a producer's timestamp may be ahead of the broker's clock, in milliseconds."),
     key("message.timestamp.before.max.ms", Long, Some("9223372036854775807"), AtLeast(0), Topic).doc("How far a producer's timestamp may be behind the broker's clock, in milliseconds."),
@@ -36,6 +38,8 @@ pub static TOPIC_KEYS: &[Key] = &[
     key("min.compaction.lag.ms", Long, Some("0"), AtLeast(0), Topic).doc("Minimum time that a record stays uncompacted, in milliseconds."),
     key("min.insync.replicas", Int, Some("1"), AtLeast(1), Topic).doc("Minimum ISR size for a write with acks=all to succeed."),
     key("preallocate", Boolean, Some("false"), Any, Topic).doc("Whether a new segment file is preallocated to its full size."),
+    key("remote.copy.lag.bytes", Long, Some("-1"), AtLeast(-1), Topic).doc("Bytes of newer local log after which a sealed segment is uploaded to tiered storage, unless its age allows that earlier; 0 uploads at once, and -1 uses the local retention."),
+    key("remote.copy.lag.ms", Long, Some("0"), AtLeast(-1), Topic).doc("Age of its newest record at which a sealed segment is uploaded to tiered storage, unless the bytes after it allow that earlier, in milliseconds; 0 uploads at once, and -1 uses the local retention."),
     key("remote.log.copy.disable", Boolean, Some("false"), Any, Topic).doc("Stops copying to tiered storage."),
     key("remote.log.delete.on.disable", Boolean, Some("false"), Any, Topic).doc("Whether tiered data is deleted when tiered storage is disabled."),
     key("remote.storage.enable", Boolean, Some("false"), Any, Topic).doc("Whether tiered storage is enabled for this topic."),
@@ -65,6 +69,7 @@ pub static TOPIC_SYNONYMS: &[(&str, &[(&str, i64)])] = &[
     ("local.retention.bytes", &[("log.local.retention.bytes", 1)]),
     ("local.retention.ms", &[("log.local.retention.ms", 1)]),
     ("max.compaction.lag.ms", &[("log.cleaner.max.compaction.lag.ms", 1)]),
+    ("max.decompressed.message.bytes", &[("max.decompressed.message.bytes", 1)]),
     ("max.message.bytes", &[("message.max.bytes", 1)]),
     ("message.timestamp.after.max.ms", &[("log.message.timestamp.after.max.ms", 1)]),
     ("message.timestamp.before.max.ms", &[("log.message.timestamp.before.max.ms", 1)]),
@@ -73,6 +78,8 @@ pub static TOPIC_SYNONYMS: &[(&str, &[(&str, i64)])] = &[
     ("min.compaction.lag.ms", &[("log.cleaner.min.compaction.lag.ms", 1)]),
     ("min.insync.replicas", &[("min.insync.replicas", 1)]),
     ("preallocate", &[("log.preallocate", 1)]),
+    ("remote.copy.lag.bytes", &[("log.remote.copy.lag.bytes", 1)]),
+    ("remote.copy.lag.ms", &[("log.remote.copy.lag.ms", 1)]),
     ("retention.bytes", &[("log.retention.bytes", 1)]),
     ("retention.ms", &[("log.retention.ms", 1), ("log.retention.minutes", 60000), ("log.retention.hours", 3600000)]),
     ("segment.bytes", &[("log.segment.bytes", 1)]),

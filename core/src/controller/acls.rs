@@ -17,9 +17,9 @@ use ottla_wire::{
 use super::{ApiError, Decision, RequestError, Response, Seed, request::fields};
 use crate::{
     limits::{ACL_COMPARISONS_MAX, RECORDS_PER_METADATA_REQUEST_MAX},
-    metadata::MetadataImage,
+    metadata::{MetadataImage, features::CIDR_METADATA_VERSION_MIN},
     security::acl::{
-        Acl, AclFilter, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType,
+        Acl, AclFilter, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType, is_network,
     },
 };
 
@@ -31,7 +31,7 @@ pub(super) fn create_acls(
 ) -> Decision {
     let (acls, mut added, mut records) = (image.acls(), BTreeSet::new(), Vec::new());
     let results = request.creations.iter().map(|creation| {
-        let acl = validate(creation);
+        let acl = validate(creation).and_then(|acl| check_host(image, acl));
         if let Ok(acl) = &acl
             && !acls.contains(acl)
             && added.insert(acl.clone())
@@ -97,6 +97,23 @@ pub(super) fn delete_acls(
 
 fn invalid(message: impl Into<alloc::string::String>) -> ApiError {
     ApiError::new(ErrorCode::InvalidRequest, message)
+}
+
+fn check_host(image: &MetadataImage, acl: Acl) -> Result<Acl, ApiError> {
+    match acl.host.as_str() {
+        "" => Err(invalid("Host pattern cannot be null or empty")),
+        host if !host.contains('/') => Ok(acl),
+        // An older node would not apply the ACL, although it may deny access.
+        _ if image.metadata_version() < CIDR_METADATA_VERSION_MIN => Err(ApiError::new(
+            ErrorCode::UnsupportedVersion,
+            "CIDR-based ACL host patterns require metadata version 4.4-IV1 or higher.",
+        )),
+        host if is_network(host) => Ok(acl),
+        host => Err(invalid(format!(
+            "Invalid CIDR notation '{host}': expected an address and a prefix length, such as \
+             10.0.0.0/8"
+        ))),
+    }
 }
 
 fn validate(creation: &AclCreation) -> Result<Acl, ApiError> {

@@ -327,6 +327,12 @@ impl ClusterView<'_> {
                 let topic = &resource.name;
                 records.extend(self.with_layers(|it| tiered::switch(it, self.image, topic, after)));
             }
+            if *key == config::rules::CORDONED_LOG_DIRS
+                && resource.kind == ResourceType::Broker
+                && !self.image.supports_cordoned_directories()
+            {
+                return Err(ApiError::new(ErrorCode::InvalidConfig, NO_CORDONS));
+            }
             if *key == MIN_ISR && self.image.elr_enabled() {
                 check_min_isr(resource, value)?;
                 if before.get(*key) != value {
@@ -484,7 +490,7 @@ fn change_parts(current: &str, parts: &str, add: bool) -> String {
 }
 
 fn stored_broker_form(name: &str, text: &str, is_default: bool) -> Result<String, ApiError> {
-    let reject = |why: &str| Err(invalid(format!("{why}: Set({name})")));
+    let reject = |why: &str| Err(invalid(format!("{why}: [{name}]")));
     let key = config::dynamic_broker_key(name);
     let is_per_broker = match (listener_suffix(name), key.map(|key| key.update)) {
         (Some(suffix), _) => !CLUSTER_WIDE_LISTENER_KEYS.contains(&suffix),
@@ -543,6 +549,8 @@ fn check_min_isr(resource: &ConfigResource, value: Option<&String>) -> Result<()
 /// The error for logger resources. Logger levels are never stored, and Kafka's AlterConfigs does
 /// not support them either.
 const NO_LOGGERS: &str = "The loggers of a broker can be altered by IncrementalAlterConfigs only, each once in a request.";
+
+const NO_CORDONS: &str = "The cordoned.log.dirs configuration value cannot be set because it requires metadata.version >= 4.3-IV0";
 
 const REMOTE_STORAGE: &str = "remote.storage.enable";
 

@@ -111,14 +111,7 @@ impl Elector<'_> {
         broker_id: i32,
         cordoned: Option<&[Uuid]>,
     ) -> Option<MetadataRecord> {
-        let cordoned = cordoned.filter(|_| self.cluster.image.supports_cordoned_directories())?;
-        let broker = self.cluster.image.broker(broker_id)?;
-        let mut own_cordoned = broker.log_dirs.clone();
-        own_cordoned.retain(|id| cordoned.contains(id));
-        let current = broker.cordoned_log_dirs.as_deref().unwrap_or_default();
-        if own_cordoned == current {
-            return None;
-        }
+        let own_cordoned = self.cluster.image.cordon_change(broker_id, cordoned?)?;
         self.cluster.registration_change(broker_id, |change| {
             change.cordoned_log_dirs = Some(own_cordoned)
         })

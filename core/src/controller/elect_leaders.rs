@@ -1,6 +1,6 @@
 //! `ElectLeaders`: elections requested by an operator (KIP-183, KIP-460).
 
-use alloc::{collections::BTreeSet, vec::Vec};
+use alloc::{collections::BTreeSet, format, vec::Vec};
 
 use ottla_wire::{
     ErrorCode, Str,
@@ -14,6 +14,7 @@ use ottla_wire::{
 use super::{
     Decision, Elector, RequestError, Response, check_count,
     leadership::{Election, Target},
+    names::validate_topic_name,
     request::{ApiError, fields},
 };
 use crate::metadata::PartitionImage;
@@ -78,12 +79,14 @@ impl Elector<'_> {
         index: i32,
         election: Election,
     ) -> Result<MetadataRecord, ApiError> {
-        // The message omits the topic name, which may be long and would repeat for every partition.
+        // The message repeats for every partition, so it omits a name that is too long for a topic.
+        let shown = validate_topic_name(name).map_or("", |()| name);
         let unknown = |message| ApiError::new(ErrorCode::UnknownTopicOrPartition, message);
         let topic = self.cluster.image.topic(name);
-        let topic = topic.ok_or_else(|| unknown("There is no such topic."))?;
+        let topic = topic.ok_or_else(|| unknown(format!("No such topic as {shown}")))?;
         let partition = topic.partition(index);
-        let partition = partition.ok_or_else(|| unknown("There is no such partition."))?;
+        let partition =
+            partition.ok_or_else(|| unknown(format!("No such partition as {shown}-{index}")))?;
         let (is_satisfied, failure_code) = match election {
             Election::Preferred => (
                 partition.replicas.first() == Some(&partition.leader),

@@ -41,7 +41,7 @@ struct UpdateContext<'a> {
 }
 
 /// The levels of `metadata.version` that added records. A downgrade below one could lose metadata.
-const LEVELS_WITH_NEW_RECORDS: [i16; 9] = [7, 8, 11, 13, 14, 15, 17, 23, 30];
+const LEVELS_WITH_NEW_RECORDS: [i16; 11] = [7, 8, 11, 13, 14, 15, 17, 23, 30, 32, 33];
 
 impl ClusterView<'_> {
     pub(super) fn update_features(

@@ -369,6 +369,9 @@ impl Controller {
                 broker_epoch,
             } => self.allocate_producer_ids(broker_id, broker_epoch)?,
             Request::RegisterController(request) => cluster.register_controller(request)?,
+            Request::UnregisterController { controller_id } => {
+                cluster.unregister_controller(controller_id)?
+            }
             Request::RegisterBroker(registration) => {
                 cluster.register_broker(*registration, self.writer.next_offset())
             }
@@ -380,6 +383,10 @@ impl Controller {
                 broker_id,
                 partitions,
             } => elector.take_offline(broker_id, &partitions),
+            Request::Cordon {
+                broker_id,
+                directories,
+            } => done(elector.cordon_directories(broker_id, Some(&directories))),
             Request::TakeIn(request) => self.on_broker_registration(now, *request)?,
             Request::Heartbeat(request) => self.on_heartbeat(now, request)?,
             Request::AlterPartition {
@@ -480,4 +487,11 @@ fn check_count(records: &[MetadataRecord]) -> Result<(), RequestError> {
         return Err(RequestError::too_large());
     }
     Ok(())
+}
+
+fn done(record: Option<MetadataRecord>) -> Decision {
+    Decision {
+        records: Vec::from_iter(record),
+        response: Response::Done,
+    }
 }

@@ -10,7 +10,7 @@ input_kinds!(Input {
     AllocateProducerIds RegisterController RegisterBroker UnfenceBroker ElectAfterRestart TakeIn
     Heartbeat AlterPartition AssignReplicas ElectLeaders AlterReassignments ListReassignments
     UnregisterBroker CreateAcls DeleteAcls AlterQuotas AlterScram CreateToken RenewToken ExpireToken
-    TakeOffline
+    TakeOffline Cordon UnregisterController
 });
 
 pub(crate) static MACHINE: Machine = Machine {

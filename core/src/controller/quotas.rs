@@ -101,7 +101,7 @@ fn kinds_for(entity: &QuotaEntity) -> Result<&'static [QuotaKind], String> {
     match types[..] {
         [USER] | [CLIENT_ID] | [CLIENT_ID, USER] => Ok(&QuotaKind::OF_CLIENTS),
         [IP] => Ok(&[QuotaKind::Connection]),
-        _ => Err("A quota entity must be a user, a client-id, both of these, or an ip.".into()),
+        _ => Err("Invalid quota entity combination. It must be a user, a client-id, both of these, or an ip.".into()),
     }
 }
 

@@ -4,7 +4,7 @@
 //! adding replicas are in the ISR, the removing replicas are dropped. [`Target`] does this as part
 //! of any change to the partition.
 
-use alloc::{collections::BTreeSet, vec::Vec};
+use alloc::{collections::BTreeSet, format, vec::Vec};
 
 use ottla_wire::{
     ErrorCode,
@@ -118,8 +118,14 @@ impl Elector<'_> {
         let partition = topic.partition(index).ok_or_else(unknown)?;
         let target = match replicas {
             Some(replicas) => {
-                let count = keeps_count.then_some(partition.replication_factor());
-                check_replicas(self.cluster.image, replicas, count)?;
+                let (from, to) = (partition.replication_factor(), replicas.len());
+                if keeps_count && from != to {
+                    return Err(ApiError::new(
+                        ErrorCode::InvalidReplicationFactor,
+                        format!("The replication factor is changed from {from} to {to}"),
+                    ));
+                }
+                check_replicas(self.cluster.image, replicas, None)?;
                 start_reassignment(partition, replicas)
             }
             None => cancellation(partition)?,

@@ -8,7 +8,7 @@ use ottla_wire::metadata::register_broker_record::{BrokerEndpoint, BrokerFeature
 use ottla_wire::metadata::register_controller_record::{ControllerEndpoint, ControllerFeature};
 use ottla_wire::metadata::{
     BrokerRegistrationChangeRecord, MetadataRecord, PartitionChangeRecord, RegisterBrokerRecord,
-    RegisterControllerRecord,
+    RegisterControllerRecord, UnregisterControllerRecord,
 };
 use ottla_wire::{ErrorCode, Str, Uuid};
 use serde::{Deserialize, Serialize};
@@ -79,6 +79,37 @@ impl ClusterView<'_> {
         let is_known = self.image.controllers().any(|known| *known == record);
         Ok(Decision {
             records: (!is_known).then(|| record.into()).into_iter().collect(),
+            response: Response::Done,
+        })
+    }
+
+    /// Removes the registration of a controller that is gone (KIP-1312). One that still runs
+    /// registers again.
+    pub(super) fn unregister_controller(
+        &self,
+        controller_id: i32,
+    ) -> Result<Decision, RequestError> {
+        let reject = |code, message| Err(RequestError { code, message });
+        if controller_id == self.settings.node_id {
+            let message = "Controller cannot unregister itself while it is active.";
+            return reject(ErrorCode::InvalidRequest, message);
+        }
+        if self.image.metadata_version() < features::UNREGISTRATION_METADATA_VERSION_MIN {
+            let message =
+                "The current MetadataVersion is too old to support controller unregistration.";
+            return reject(ErrorCode::UnsupportedVersion, message);
+        }
+        let mut known = self.image.controllers();
+        if !known.any(|it| it.controller_id == controller_id) {
+            let message = "The controller is not currently registered.";
+            return reject(ErrorCode::BrokerIdNotRegistered, message);
+        }
+        let record = UnregisterControllerRecord {
+            controller_id,
+            ..Default::default()
+        };
+        Ok(Decision {
+            records: Vec::from([record.into()]),
             response: Response::Done,
         })
     }

@@ -122,6 +122,20 @@ pub enum Request {
         /// The topic names and partition indexes.
         partitions: Vec<(Str, i32)>,
     },
+    /// Set the cordoned log directories of a standalone node, which sends no heartbeats.
+    #[doc(hidden)]
+    Cordon {
+        /// The standalone node.
+        broker_id: i32,
+        /// The ids of the directories.
+        directories: Vec<ottla_wire::Uuid>,
+    },
+    /// Remove a controller's registration. The error is BROKER_ID_NOT_REGISTERED if there is none.
+    #[doc(hidden)]
+    UnregisterController {
+        /// The controller to unregister.
+        controller_id: i32,
+    },
 }
 
 impl Request {

@@ -1,6 +1,6 @@
 //! AlterUserScramCredentials (KIP-554).
 
-use alloc::{collections::BTreeMap, format, vec::Vec};
+use alloc::{collections::BTreeMap, vec::Vec};
 
 use ottla_wire::{
     ErrorCode, Str,
@@ -32,7 +32,7 @@ pub(super) fn alter_scram(
     let upsertions = upsertions.map(|it| (&it.name, upsert_credential(image, it)));
     let mut changes: BTreeMap<&Str, Result<MetadataRecord, ApiError>> = BTreeMap::new();
     for (user, change) in deletions.chain(upsertions) {
-        let message = "A request may alter only one credential of a user.";
+        let message = "A user credential cannot be altered twice in the same request";
         let duplicate = || Err(ApiError::new(ErrorCode::DuplicateResource, message));
         let known = changes.entry(user).and_modify(|first| {
             if first.is_ok() {
@@ -64,14 +64,14 @@ fn scram_mechanism(
     code: i8,
 ) -> Result<ScramMechanism, ApiError> {
     if image.metadata_version() < METADATA_VERSION_MIN {
-        let message = "SCRAM needs metadata.version 3.5-IV2 or later.";
+        let message = "The current metadata.version does not support SCRAM";
         return Err(ApiError::new(ErrorCode::UnsupportedVersion, message));
     }
     if user.is_empty() {
-        let message = "The user name must not be empty.";
+        let message = "Username must not be empty";
         return Err(ApiError::new(ErrorCode::UnacceptableCredential, message));
     }
-    let message = "Unknown SCRAM mechanism.";
+    let message = "Unknown SCRAM mechanism";
     let unknown = || ApiError::new(ErrorCode::UnsupportedSaslMechanism, message);
     ScramMechanism::from_code(code).ok_or_else(unknown)
 }
@@ -82,7 +82,7 @@ fn delete_credential(
 ) -> Result<MetadataRecord, ApiError> {
     let mechanism = scram_mechanism(image, &it.name, it.mechanism)?;
     if image.scram_credential(&it.name, mechanism).is_none() {
-        let message = format!("The user has no {} credential.", mechanism.name());
+        let message = "Attempt to delete a user credential that does not exist";
         return Err(ApiError::new(ErrorCode::ResourceNotFound, message));
     }
     let record = RemoveUserScramCredentialRecord {
@@ -99,12 +99,14 @@ fn upsert_credential(
 ) -> Result<MetadataRecord, ApiError> {
     let mechanism = scram_mechanism(image, &it.name, it.mechanism)?;
     let unacceptable = |message| Err(ApiError::new(ErrorCode::UnacceptableCredential, message));
-    if !(ITERATIONS_MIN..=ITERATIONS_MAX).contains(&it.iterations) {
-        let range = format!("from {ITERATIONS_MIN} to {ITERATIONS_MAX}");
-        return unacceptable(format!("The number of iterations must be {range}."));
+    if it.iterations < ITERATIONS_MIN {
+        return unacceptable("Too few iterations");
+    }
+    if it.iterations > ITERATIONS_MAX {
+        return unacceptable("Too many iterations");
     }
     if it.salted_password.is_empty() {
-        return unacceptable("The salted password must not be empty.".into());
+        return unacceptable("The salted password must not be empty.");
     }
     let keys = Credential::from_salted(mechanism, &it.salted_password, &it.salt, it.iterations);
     Ok(keys.into_record(it.name.detach(), mechanism).into())

@@ -374,9 +374,9 @@ fn feature_update_is_validated_against_supported_levels_and_upgrade_type() {
     for (feature, level, upgrade_type, expected_text) in [
         (
             "metadata.version",
-            31,
+            34,
             1,
-            "Local controller 1 only supports versions 7-30",
+            "Local controller 1 only supports versions 7-33",
         ),
         (
             "metadata.version",

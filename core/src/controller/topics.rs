@@ -232,7 +232,7 @@ impl ClusterView<'_> {
         if count > crate::limits::RECORDS_PER_METADATA_REQUEST_MAX {
             return Err(ApiError::new(
                 ErrorCode::PolicyViolation,
-                "Unable to perform excessively large batch operation.",
+                "Excessively large number of partitions per request.",
             ));
         }
         let reject = |why: &str| {
@@ -289,12 +289,20 @@ impl ClusterView<'_> {
     }
 
     /// The effective configuration of a topic with these overrides, for the CreateTopics response
-    /// (KIP-525).
+    /// (KIP-525). It has no default that the brokers of this `metadata.version` may not know.
     fn effective_configs(&self, overrides: &Entries) -> Vec<CreatableTopicConfigs> {
+        const KEYS_OF_4_4: [&str; 4] = [
+            "errors.deadletterqueue.group.enable",
+            "max.decompressed.message.bytes",
+            "remote.copy.lag.bytes",
+            "remote.copy.lag.ms",
+        ];
+        let is_before_4_4 = self.image.metadata_version() < crate::metadata::features::KAFKA_4_4;
         self.with_layers(|layers| {
-            let shown = TOPIC_KEYS
-                .iter()
-                .filter(|key| key.update != Update::Internal);
+            let shown = TOPIC_KEYS.iter().filter(|key| {
+                let is_newer = is_before_4_4 && KEYS_OF_4_4.contains(&key.name);
+                key.update != Update::Internal && !is_newer || overrides.contains_key(key.name)
+            });
             shown
                 .filter_map(|key| {
                     let found = layers.topic(key.name, overrides).into_iter().next()?;

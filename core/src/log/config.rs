@@ -26,6 +26,9 @@ pub struct LogConfig {
     pub index_interval_bytes: u32,
     /// `max.message.bytes`: the largest batch.
     pub max_message_bytes: u32,
+    /// `max.decompressed.message.bytes`: the largest record of a compressed batch.
+    #[doc(hidden)]
+    pub max_decompressed_record_bytes: u32,
     /// `message.timestamp.type`.
     pub timestamp_type: TimestampType,
     /// `message.timestamp.before.max.ms`: how far a timestamp may be in the past.
@@ -56,6 +59,7 @@ impl Rules {
         Self {
             max_message_bytes,
             decompressed_bytes_max: limits::BATCH_DECOMPRESSED_BYTES_MAX.max(max_message_bytes),
+            record_bytes_max: config.max_decompressed_record_bytes as usize,
             requires_keys: config.compact,
             timestamp_type: config.timestamp_type,
             allowed_timestamps: config.allowed_timestamps(now),
@@ -74,6 +78,7 @@ impl Default for LogConfig {
             segment_index_bytes: 10 << 20,
             index_interval_bytes: 4096,
             max_message_bytes: 1_048_588,
+            max_decompressed_record_bytes: 2_147_483_639,
             timestamp_type: TimestampType::CreateTime,
             timestamp_before_max_ms: i64::MAX,
             timestamp_after_max_ms: 3_600_000,

@@ -1,4 +1,4 @@
-//! The features of Kafka 4.3 and the levels that this broker supports (KIP-584, KIP-1022).
+//! The features of Kafka 4.4 and the levels that this broker supports (KIP-584, KIP-1022).
 
 use alloc::string::{String, ToString};
 
@@ -22,8 +22,8 @@ pub const TRANSACTION_VERSION: &str = "transaction.version";
 
 /// The lowest `metadata.version` that Kafka 4 starts on: 3.3-IV3.
 pub const METADATA_VERSION_MIN: i16 = 7;
-/// The `metadata.version` of Kafka 4.3: 4.3-IV0.
-pub const METADATA_VERSION_LATEST: i16 = 30;
+/// The `metadata.version` of Kafka 4.4: 4.4-IV2.
+pub const METADATA_VERSION_LATEST: i16 = 33;
 /// The first `metadata.version` with controller registration: 3.7-IV0 (KIP-919).
 pub const CONTROLLERS_METADATA_VERSION_MIN: i16 = 15;
 /// The first `metadata.version` with replica directory assignments: 3.7-IV2 (KIP-858).
@@ -32,9 +32,17 @@ pub const DIRECTORIES_METADATA_VERSION_MIN: i16 = 17;
 pub const ELR_METADATA_VERSION_MIN: i16 = 23;
 /// The first `metadata.version` with cordoned log directories: 4.3-IV0 (KIP-1066).
 pub const CORDONED_METADATA_VERSION_MIN: i16 = 30;
+/// The first `metadata.version` with networks as the hosts of ACLs: 4.4-IV1.
+pub(crate) const CIDR_METADATA_VERSION_MIN: i16 = 32;
+/// The first `metadata.version` in which a controller can be unregistered: 4.4-IV2 (KIP-1312).
+pub(crate) const UNREGISTRATION_METADATA_VERSION_MIN: i16 = 33;
+/// The first `share.version` with dead-letter topics (KIP-1191).
+pub(crate) const DEAD_LETTER_SHARE_VERSION_MIN: i16 = 2;
+/// The first `metadata.version` of Kafka 4.4: 4.4-IV0.
+pub(crate) const KAFKA_4_4: i16 = 31;
 
 /// Kafka's releases, each with the `metadata.version` that its `IV0` has or would have.
-const RELEASES: [(&str, i16); 11] = [
+const RELEASES: [(&str, i16); 12] = [
     ("3.3", 4),
     ("3.4", 8),
     ("3.5", 9),
@@ -45,7 +53,8 @@ const RELEASES: [(&str, i16); 11] = [
     ("4.0", 22),
     ("4.1", 26),
     ("4.2", 28),
-    ("4.3", METADATA_VERSION_LATEST),
+    ("4.3", 30),
+    ("4.4", KAFKA_4_4),
 ];
 
 /// The definition of a feature.
@@ -55,9 +64,9 @@ pub struct Feature {
     pub name: &'static str,
     /// The levels that this release supports.
     pub supported: SupportedVersions,
-    /// The level that a new cluster of 4.3 starts with.
+    /// The level that a new cluster of 4.4 starts with.
     pub default_level: i16,
-    /// The lowest `metadata.version` at which a new cluster gets `default_level` instead of 0.
+    /// The lowest `metadata.version` at which a new cluster has the feature.
     pub since: i16,
     /// Whether the feature's APIs are implemented, so that it may be advertised to clients. The
     /// levels of other features are only stored, for Kafka nodes that read the log.
@@ -84,7 +93,7 @@ pub const FINALIZED: [Feature; 6] = [
     ),
     feature(ELR_VERSION, (0, 1), 26),
     feature(GROUP_VERSION, (0, 1), 22),
-    feature(SHARE_VERSION, (0, 1), 28),
+    feature(SHARE_VERSION, (0, 2), 28),
     feature(STREAMS_VERSION, (0, 1), 29),
     feature(TRANSACTION_VERSION, (0, 2), 24),
 ];
@@ -101,6 +110,17 @@ pub fn find(name: &str) -> Option<&'static Feature> {
         .iter()
         .chain([&KRAFT_FEATURE])
         .find(|f| f.name == name)
+}
+
+/// Names the supported levels of a feature and their Kafka release, for an error message.
+pub(super) fn describe_support(name: &str) -> String {
+    let (release, _) = RELEASES[RELEASES.len() - 1];
+    match find(name).map(|feature| feature.supported) {
+        Some(SupportedVersions { min, max }) => {
+            alloc::format!("it has the levels {min} to {max}, as Apache Kafka {release} does")
+        }
+        None => alloc::format!("it has the features of Apache Kafka {release}"),
+    }
 }
 
 /// The `metadata.version` of a release, written as `3.9`, `3.9.1` or `3.9-IV0`. `None` for an
@@ -155,7 +175,7 @@ pub enum LevelError {
 }
 
 impl Default for Levels {
-    /// The defaults of Kafka 4.3.
+    /// The defaults of Kafka 4.4.
     fn default() -> Self {
         Self::of(METADATA_VERSION_LATEST)
     }
@@ -167,8 +187,9 @@ impl Levels {
     pub fn of(metadata_version: i16) -> Self {
         Self(FINALIZED.each_ref().map(|feature| match feature.name {
             METADATA_VERSION => metadata_version,
-            _ if metadata_version >= feature.since => feature.default_level,
-            _ => 0,
+            _ if metadata_version < feature.since => 0,
+            SHARE_VERSION if metadata_version < KAFKA_4_4 => 1,
+            _ => feature.default_level,
         }))
     }
 
@@ -221,7 +242,7 @@ mod tests {
 
     #[test]
     fn release_names_map_to_kafkas_metadata_versions() {
-        // The values are from `MetadataVersion` in Kafka 4.3.
+        // The values are from `MetadataVersion` in Kafka 4.4.
         for (release, level) in [
             ("3.3", 7),
             ("3.3-IV3", 7),
@@ -233,6 +254,8 @@ mod tests {
             ("4.1-IV1", 27),
             ("4.3", 30),
             ("4.3-IV0", 30),
+            ("4.4-IV0", 31),
+            ("4.4", 33),
         ] {
             assert_eq!(metadata_version_of(release), Some(level), "{release}");
         }
@@ -242,7 +265,8 @@ mod tests {
             "3.3-IV2",
             "3.5-IV3",
             "4.3-IV1",
-            "4.4",
+            "4.4-IV3",
+            "4.5",
             "3",
             "3.9-IVx",
             "3.5-IV32767",
@@ -259,6 +283,7 @@ mod tests {
                 .map(|(_, level)| level)
                 .collect::<alloc::vec::Vec<_>>()
         };
+        assert_eq!(levels(33), [33, 1, 1, 2, 1, 2]);
         assert_eq!(levels(30), [30, 1, 1, 1, 1, 2]);
         assert_eq!(levels(25), [25, 0, 1, 0, 0, 2]);
         assert_eq!(levels(21), [21, 0, 0, 0, 0, 0]);

@@ -201,6 +201,18 @@ impl MetadataImage {
         replicas.filter(|&id| !is_online(id)).collect()
     }
 
+    /// The cordoned directories that a broker's registration must get so that it agrees with
+    /// `cordoned`. `None` if it does, or if `metadata.version` has no cordons.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cordon_change(&self, broker_id: i32, cordoned: &[Uuid]) -> Option<Vec<Uuid>> {
+        let broker = self.broker(broker_id)?;
+        let registered = broker.log_dirs.iter().copied();
+        let wanted: Vec<Uuid> = registered.filter(|id| cordoned.contains(id)).collect();
+        let current = broker.cordoned_log_dirs.as_deref().unwrap_or_default();
+        (self.supports_cordoned_directories() && wanted != current).then_some(wanted)
+    }
+
     /// The registered controllers, in id order.
     pub fn controllers(&self) -> btree_map::Values<'_, i32, RegisterControllerRecord> {
         self.controllers.values()

@@ -52,6 +52,7 @@ pub fn partition_config(layers: &Layers<'_>, overrides: &Entries) -> PartitionCo
         segment_index_bytes: u32_of("segment.index.bytes"),
         index_interval_bytes: u32_of("index.interval.bytes"),
         max_message_bytes: u32_of("max.message.bytes"),
+        max_decompressed_record_bytes: u32_of("max.decompressed.message.bytes"),
         timestamp_type: match append_time {
             true => TimestampType::LogAppendTime,
             false => TimestampType::CreateTime,

@@ -68,7 +68,10 @@ registered.map_or_else(|| "none".into(), |current| alloc::format!("{current}"))
         number: i8,
     },
     /// The cluster has finalized a feature level that this release does not support.
-    #[error("the cluster runs {name} at level {level}, which this release does not support")]
+    #[error(
+        "the cluster runs {name} at level {level}, which this release does not support: {}",
+        features::describe_support(name)
+    )]
     UnsupportedFeature {
         /// The feature name in the record.
         name: Str,
@@ -175,10 +178,10 @@ impl MetadataImage {
             MetadataRecord::RegisterController(r) => Ok(self.replay_controller(r)),
             MetadataRecord::FeatureLevel(r) => self.replay_feature(r, delta),
             MetadataRecord::ProducerIds(r) => Ok(self.replay_producer_ids(r, delta)),
+            MetadataRecord::NoOp(_) => Ok(self.replay_added(record)),
             MetadataRecord::BeginTransaction(_)
             | MetadataRecord::EndTransaction(_)
             | MetadataRecord::AbortTransaction(_)
-            | MetadataRecord::NoOp(_)
             // Written by clusters that migrated from ZooKeeper. Kafka 4 also ignores it.
             | MetadataRecord::ZkMigrationState(_) => Ok(Undo::default()),
             record => Ok(match SecurityChange::of(record) {
@@ -455,6 +458,14 @@ impl MetadataImage {
             ..self.registered_broker(id, epoch)?.clone()
         };
         Ok(self.set_broker(id, Some(broker), delta))
+    }
+
+    fn replay_added(&mut self, record: &MetadataRecord) -> Undo {
+        let Some(ottla_wire::AddedRecord::UnregisterController(record)) = record.added() else {
+            return Undo::default();
+        };
+        let id = record.controller_id;
+        Undo::step(UndoStep::Controller(id, self.controllers.remove(&id)))
     }
 
     fn replay_controller(&mut self, record: &RegisterControllerRecord) -> Undo {

@@ -122,12 +122,16 @@ fn unsupported_feature_error_names_the_feature_and_level() {
     };
     assert_eq!(replay(features::METADATA_VERSION, latest), Ok(()));
     assert_eq!(replay("unknown.feature", 0), Ok(()));
-    for (name, level) in [
-        (features::METADATA_VERSION, latest + 1),
-        ("unknown.feature", 1),
+    for (name, level, supported) in [
+        (
+            features::METADATA_VERSION,
+            latest + 1,
+            "levels 7 to 33, as Apache Kafka 4.4 does",
+        ),
+        ("unknown.feature", 1, "features of Apache Kafka 4.3"),
     ] {
         let expected = format!(
-            "the cluster runs {name} at level {level}, which this release does not support"
+            "the cluster runs {name} at level {level}, which this release does not support: it has the {supported}"
         );
         assert_eq!(replay(name, level), Err(expected));
     }

@@ -215,10 +215,9 @@ impl Partition {
             .unwrap_or(-1)
     }
 
-    /// The state of each active producer (`DescribeProducers`).
+    /// The state of each active producer (`DescribeProducers`), in any role.
     pub fn producers(&self) -> Result<Producers, QueryError> {
         self.check_online()?;
-        self.check_readable(None)?;
         Ok(self
             .log
             .producers()
@@ -257,7 +256,9 @@ impl Partition {
         }
     }
 
-    fn check_epoch(&self, current_leader_epoch: Option<i32>) -> Result<(), QueryError> {
+    /// Fails unless the given leader epoch, if any, is current.
+    #[doc(hidden)]
+    pub fn check_epoch(&self, current_leader_epoch: Option<i32>) -> Result<(), QueryError> {
         let current = self.replication.epoch();
         match current_leader_epoch {
             Some(got) if got < current => Err(QueryError::FencedLeaderEpoch { current, got }),

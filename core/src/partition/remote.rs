@@ -190,6 +190,7 @@ impl Partition {
         (self.remote_task() == Some(RemoteTask::Lead(epoch))).then(|| LocalLog {
             log: &self.log,
             mode: self.config.remote.mode,
+            copy_lag: self.config.remote.copy_lag,
             period: self.config.remote.period,
             consent: self.config.consent,
             high_watermark: offsets.high_watermark,

@@ -8,6 +8,30 @@ use core::fmt;
 use ottla_wire::{ErrorCode, Str};
 use serde::{Deserialize, Serialize};
 
+/// The network of a host such as `10.0.0.0/8`. `None` for any other text.
+pub(crate) fn network(host: &str) -> Option<ipnet::IpNet> {
+    let (address, prefix) = host.split_once('/')?;
+    // Kafka reads an octet with leading zeros as a decimal number.
+    let mut octets = address.split('.').map(|it| it.parse().ok());
+    let v4 = [(); 4].map(|()| octets.next().flatten());
+    let address = match (v4, octets.next()) {
+        ([Some(a), Some(b), Some(c), Some(d)], None) => core::net::Ipv4Addr::new(a, b, c, d).into(),
+        _ => address.parse().ok()?,
+    };
+    let is_plain = !host.contains('+');
+    ipnet::IpNet::new(address, prefix.parse().ok()?)
+        .ok()
+        .filter(|_| is_plain)
+}
+
+/// Whether an ACL's host is a valid network in CIDR notation.
+#[doc(hidden)]
+#[must_use]
+pub fn is_network(host: &str) -> bool {
+    // Callers with an IPv4-mapped address count as IPv4, so such a network would match none.
+    network(host).is_some_and(|it| it.addr() == it.addr().to_canonical())
+}
+
 /// Matches every resource name, or every host.
 pub const WILDCARD: &str = "*";
 

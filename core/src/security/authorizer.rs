@@ -144,7 +144,9 @@ impl Authorizer {
 }
 
 fn has_host(acl: &Acl, caller: &Caller) -> bool {
-    acl.host == *WILDCARD || acl.host == *caller.host()
+    acl.host == *WILDCARD
+        || acl.host == *caller.host()
+        || super::acl::network(&acl.host).is_some_and(|it| it.contains(&caller.address()))
 }
 
 /// The topic operations that one caller was allowed at one metadata offset. With them, the cost of

@@ -155,11 +155,10 @@ impl SharePartition {
                 },
             );
             self.advance();
-            let offsets = position.max(offsets.start)..offsets.end;
-            position = position.max(offsets.end);
             if *is_deliverable {
-                self.acquire_batch(offsets, &mut acquisition);
+                self.acquire_batch(offsets, position, &mut acquisition);
             }
+            position = position.max(offsets.end);
             if acquisition.is_blocked
                 || acquisition.budget.records() == 0
                 || self.window.end < position
@@ -174,7 +173,8 @@ impl SharePartition {
         acquisition.acquired
     }
 
-    fn acquire_batch(&mut self, offsets: Range<i64>, acquisition: &mut Acquisition<'_>) {
+    fn acquire_batch(&mut self, batch: &Range<i64>, from: i64, acquisition: &mut Acquisition<'_>) {
+        let offsets = from.max(batch.start)..batch.end;
         let (lock, acquired) = (&acquisition.lock, &mut acquisition.acquired);
         let FetchBudget {
             limits,
@@ -195,10 +195,10 @@ impl SharePartition {
         {
             // The group's limit may have been lowered.
             if previous >= config.delivery_limit {
-                self.archive(range);
+                self.give_up(range);
                 continue;
             }
-            let suspect = suspect_share(previous, config.delivery_limit, range.end - range.start);
+            let suspect = suspect_share(previous, config.delivery_limit, batch.end - batch.start);
             if suspect.is_some() && *has_records || limits.is_strict && limits.records <= 0 {
                 acquisition.is_blocked = true;
                 return;
@@ -237,8 +237,9 @@ impl SharePartition {
     }
 }
 
-/// Records that have failed half of their deliveries go alone, in ever smaller parts, and singly in
-/// the last attempt. A record that crashes its consumer then takes no neighbour with it.
+/// Records that have failed half of their deliveries go alone, in ever smaller parts of their
+/// batch, and singly in the last attempt. A record that crashes its consumer then takes no
+/// neighbour with it.
 fn suspect_share(deliveries: i16, limit: i16, length: i64) -> Option<i64> {
     let threshold = suspect_threshold(limit);
     (deliveries >= threshold).then(|| match deliveries + 1 == limit {

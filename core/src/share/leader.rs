@@ -162,7 +162,7 @@ impl Leader {
             return self.end(ErrorCode::NotLeaderOrFollower);
         }
         let action = self.update(|it| {
-            it.config = config;
+            it.configure(config);
             Action::Serve(it.start_write(), it.deadline())
         });
         action.map_or(Action::Stop, |it| it.unwrap_or(Action::Read))

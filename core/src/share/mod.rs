@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 
 mod acquire;
 #[doc(hidden)]
+pub mod dead_letters;
+#[doc(hidden)]
 pub mod leader;
 mod partition;
 mod pauses;
@@ -80,4 +82,8 @@ pub struct ShareConfig {
     pub is_read_committed: bool,
     /// `share.renew.acknowledge.enable`
     pub allows_renewal: bool,
+    /// Whether the group has a [dead-letter topic](dead_letters). The partition's driver sets it.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub has_dead_letter_topic: bool,
 }

@@ -6,12 +6,15 @@
 //! | available | archived | the log start offset; a gap, marker or aborted record |
 //! | acquired | acknowledged | accept |
 //! | acquired | archived | reject; gap; what would make it available at the delivery limit |
+//! | acquired | archiving | reject, and the delivery limit, if the group has a dead-letter topic |
+//! | archiving | archived | the commit of its dead letter; the removal of the group's topic key |
 //! | acquired | available | release; a lock timeout; the end of the member's session |
 //!
 //! Memory is ahead of the share coordinator. One write is in flight, with the current state of all
 //! changed records, and a failed write leaves them changed. The leader confirms an acknowledgement
 //! once [`SharePartition::durable_version`] has reached the version after it.
 
+mod archiving;
 mod invariants;
 
 use core::ops::Range;
@@ -57,12 +60,20 @@ impl Delivery {
         }
     }
 
+    /// The record is given up.
+    pub(super) fn failed(&self, config: &ShareConfig) -> Self {
+        self.ended(match config.has_dead_letter_topic {
+            true => RecordState::Archiving,
+            false => RecordState::Archived,
+        })
+    }
+
     fn released(&self, config: &ShareConfig) -> Self {
         if self.count < config.delivery_limit {
             return self.ended(RecordState::Available);
         }
         marks::SHARE_DELIVERY_LIMIT_REACHED.reach();
-        self.ended(RecordState::Archived)
+        self.failed(config)
     }
 
     fn is_held_by(&self, member: &str) -> bool {
@@ -137,6 +148,9 @@ pub struct SharePartition {
     first_version: u64,
     /// No lock expires earlier.
     pub(super) next_expiry: Option<Instant>,
+    /// The archiving records that a member has rejected in their last allowed delivery. The stored
+    /// state does not tell them from those that have reached the limit.
+    rejected_last: Ranges<()>,
     /// See [`Self::take_exhausted`].
     exhausted: Option<(Range<i64>, i64)>,
     /// See [`Self::take_lost`].
@@ -188,6 +202,7 @@ impl SharePartition {
             durable_version: 0,
             first_version: is_new.into(),
             next_expiry: None,
+            rejected_last: Ranges::default(),
             exhausted: None,
             lost: None,
         };
@@ -263,10 +278,14 @@ impl SharePartition {
                 // The lock duration may have been lowered.
                 self.next_expiry = self.next_expiry.min(Some(until));
             }
+            if kind == REJECT && config.has_dead_letter_topic {
+                self.note_rejected(range.clone());
+            }
             self.change(range, |held| {
                 Some(match kind {
                     ACCEPT => held.ended(RecordState::Acknowledged),
                     RELEASE => held.released(&config),
+                    REJECT => held.failed(&config),
                     RENEW => Delivery {
                         lock: held.lock.clone().map(|(member, _)| (member, until)),
                         ..*held
@@ -358,6 +377,12 @@ impl SharePartition {
         }
     }
 
+    /// Gives up available records that have reached the delivery limit.
+    pub(super) fn give_up(&mut self, range: Range<i64>) {
+        let config = self.config;
+        self.change(range, |it| Some(it.failed(&config)));
+    }
+
     pub(super) fn extend_to(&mut self, end: i64) {
         self.records.set(self.window.end..end, Delivery::NEW);
         self.window.end = self.window.end.max(end);
@@ -407,10 +432,11 @@ impl SharePartition {
         self.durable_version
     }
 
-    /// Whether dropping the machine would lose neither a change nor a lock.
+    /// Whether dropping the machine would lose no change and no lock, and delay no dead letter.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.version == self.durable_version && self.records.iter().all(|(_, it)| it.lock.is_none())
+        let is_busy = |it: &Delivery| it.lock.is_some() || it.state == RecordState::Archiving;
+        self.version == self.durable_version && !self.records.iter().any(|(_, it)| is_busy(it))
     }
 
     /// Starts the next write, if there is a change and no write is in flight.

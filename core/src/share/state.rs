@@ -31,6 +31,8 @@ pub enum RecordState {
     Available = 0,
     /// A member has accepted the record.
     Acknowledged = 2,
+    /// The record is never delivered again, and waits for its dead letter.
+    Archiving = 3,
     /// The record was rejected, has reached the delivery limit, or does not exist.
     Archived = 4,
 }
@@ -39,15 +41,20 @@ impl RecordState {
     /// Parses a `DeliveryState` field.
     #[must_use]
     pub fn from_code(code: i8) -> Option<Self> {
-        [Self::Available, Self::Acknowledged, Self::Archived]
-            .into_iter()
-            .find(|it| *it as i8 == code)
+        [
+            Self::Available,
+            Self::Acknowledged,
+            Self::Archiving,
+            Self::Archived,
+        ]
+        .into_iter()
+        .find(|it| *it as i8 == code)
     }
 
-    /// Whether the record is never delivered again.
+    /// Whether nothing remains to be done for the record.
     #[must_use]
     pub fn is_final(self) -> bool {
-        self != Self::Available
+        matches!(self, Self::Acknowledged | Self::Archived)
     }
 }
 
@@ -108,7 +115,8 @@ impl Default for StoredState {
 
 impl StoredState {
     /// Applies a change. Changes may be repeated or reordered, so the start offset never falls, a
-    /// final state stays, and otherwise the higher delivery count wins.
+    /// final state stays, an archiving record does not become available, and otherwise the higher
+    /// delivery count wins.
     pub(super) fn merge(&mut self, change: &Self) {
         self.leader_epoch = self.leader_epoch.max(change.leader_epoch);
         if change.start_offset == -1 || change.start_offset >= self.start_offset {
@@ -116,7 +124,15 @@ impl StoredState {
         }
         self.start_offset = self.start_offset.max(change.start_offset);
         let mut all: Vec<&StateBatch> = self.batches.iter().chain(&change.batches).collect();
-        all.sort_by_key(|it| (it.state.is_final(), it.delivery_count, it.state));
+        all.sort_by_key(|it| {
+            let is_archiving = it.state == RecordState::Archiving;
+            (
+                it.state.is_final(),
+                is_archiving,
+                it.delivery_count,
+                it.state,
+            )
+        });
         let mut merged = Ranges::default();
         for batch in all {
             merged.set(

@@ -21,7 +21,10 @@ pub(crate) fn group(group: &str, messages: &[Message]) -> String {
         );
     }
     match group {
-        "rpc" => crate::emit_api::apis(&mut out, messages),
+        "rpc" => {
+            crate::emit_api::apis(&mut out, messages);
+            crate::emit_api::added_apis(&mut out, messages);
+        }
         "metadata" => crate::emit_api::metadata_records(&mut out, messages),
         "group" | "transaction" | "share" => {
             crate::emit_api::coordinator_records(&mut out, messages)
@@ -31,7 +34,7 @@ pub(crate) fn group(group: &str, messages: &[Message]) -> String {
     each(&mut out, group, "each", messages, |_| true);
     if group == "rpc" {
         each(&mut out, group, "each_request", messages, |message| {
-            message.kind == Kind::Request
+            message.kind == Kind::Request && !message.is_added()
         });
     }
     out
@@ -85,11 +88,14 @@ fn message(out: &mut String, message: &Message) {
     let _ = writeln!(
         out,
         "impl Message for {name} {{ const MIN_VERSION: i16 = {}; const MAX_VERSION: i16 = {}; \
-         const FLEXIBLE_FROM: i16 = {flexible}; }}",
-        versions.lo, versions.hi
+         const LATEST_VERSION: i16 = {}; const FLEXIBLE_FROM: i16 = {flexible}; }}",
+        versions.lo,
+        message.released_max(),
+        versions.hi
     );
     if let Some(key) = message.key {
         match message.kind {
+            Kind::Request | Kind::Response if message.is_added() => {}
             Kind::Request => {
                 let response = name.replace("Request", "Response");
                 let api = name.strip_suffix("Request").unwrap_or(name);

@@ -6,7 +6,8 @@ use std::fmt::Write;
 use crate::parse::{Kind, Message};
 
 fn of_kind(messages: &[Message], kind: Kind) -> Vec<&Message> {
-    let mut found: Vec<&Message> = messages.iter().filter(|m| m.kind == kind).collect();
+    let released = messages.iter().filter(|m| !m.is_added());
+    let mut found: Vec<&Message> = released.filter(|m| m.kind == kind).collect();
     found.sort_by_key(|m| m.key);
     found
 }
@@ -40,7 +41,7 @@ pub(crate) fn apis(out: &mut String, messages: &[Message]) {
             "ApiInfo {{ name: \"{api}\", min: {}, max: {}, request_flexible: {}, response_flexible: {}, \
              latest_unstable: {}, broker: {}, controller: {} }},",
             request.versions.lo,
-            request.versions.hi,
+            request.released_max(),
             flexible(request),
             flexible(response),
             request.latest_unstable,
@@ -66,6 +67,28 @@ pub(crate) fn apis(out: &mut String, messages: &[Message]) {
         "ResponseBody",
         "The body of a response of any API.",
         &responses,
+    );
+}
+
+/// Emits `AddedApi`.
+pub(crate) fn added_apis(out: &mut String, messages: &[Message]) {
+    let requests = messages.iter().filter(|m| m.kind == Kind::Request);
+    let mut requests: Vec<&Message> = requests.filter(|m| m.is_added()).collect();
+    requests.sort_by_key(|m| m.key);
+    let (mut variants, mut all) = (String::new(), String::new());
+    for request in requests {
+        let (key, api) = (request.key.unwrap_or_default(), api(request));
+        let _ = writeln!(variants, "/// `{api}`\n{api} = {key},");
+        let _ = write!(all, "Self::{api}, ");
+    }
+    let _ = writeln!(
+        out,
+        "/// An API that is newer than [`ApiKey`]. Its request header has version 2, and its \
+         response header version 1.\n\
+         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]\n#[repr(i16)]\n\
+         #[non_exhaustive]\npub enum AddedApi {{ {variants} }}\n\
+         impl AddedApi {{ /// Every such API, in the order of the keys.\n\
+         pub const ALL: &'static [Self] = &[{all}]; }}"
     );
 }
 

@@ -57,6 +57,7 @@ pub(crate) fn structure(out: &mut String, message: &Message, def: &Struct) {
     let fields = def.fields.iter();
     let mut fields: Vec<(String, bool)> = fields
         .filter(|field| !field.versions.intersect(message.versions).is_empty())
+        .filter(|field| !message.is_added_field(def, field))
         .map(|field| (names::field(&field.name), field.ty == Type::Bytes))
         .collect();
     if !message.flexible.is_empty() {

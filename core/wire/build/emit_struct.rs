@@ -2,188 +2,8 @@
 
 use std::fmt::Write;
 
-use crate::names;
-use crate::parse::{Field, Message, Struct, Type, Versions, number};
-
-/// Returns a Rust expression that tests whether the version `v` is in `versions`.
-fn condition(versions: Versions, message: Versions) -> String {
-    let within = versions.intersect(message);
-    if message.is_empty() || within.is_empty() {
-        "false".into()
-    } else if within == message {
-        "true".into()
-    } else if within.lo == within.hi {
-        format!("v == {}", within.lo)
-    } else if within.hi == message.hi {
-        format!("v >= {}", within.lo)
-    } else if within.lo == message.lo {
-        format!("v <= {}", within.hi)
-    } else {
-        format!("({}..={}).contains(&v)", within.lo, within.hi)
-    }
-}
-
-/// A field with the precomputed expressions that the generator needs for it.
-struct FieldPlan<'a> {
-    field: &'a Field,
-    name: String,
-    /// `present`, `null` and `flex` are Rust expressions: whether the version has the field, allows
-    /// null, and uses compact lengths.
-    present: String,
-    null: String,
-    flex: String,
-    optional: bool,
-}
-
-impl<'a> FieldPlan<'a> {
-    fn new(field: &'a Field, message: &Message) -> Self {
-        let flexible = field.flexible.unwrap_or(message.flexible);
-        let flex = match condition(flexible, message.versions).as_str() {
-            "true" => "true",
-            "false" => "false",
-            _ => "flex",
-        };
-        FieldPlan {
-            field,
-            name: names::field(&field.name),
-            present: condition(field.versions, message.versions),
-            null: condition(field.nullable, message.versions),
-            flex: flex.into(),
-            optional: !field.nullable.is_empty(),
-        }
-    }
-
-    fn rust_type(&self) -> String {
-        let ty = rust_type(&self.field.ty);
-        if self.optional {
-            format!("Option<{ty}>")
-        } else {
-            ty
-        }
-    }
-
-    fn default(&self) -> String {
-        let value = match (&self.field.ty, self.field.default.as_deref()) {
-            (_, Some("null")) => return "None".into(),
-            (Type::Bool, d) => d.unwrap_or("false").into(),
-            (Type::I8 | Type::I16 | Type::U16 | Type::I32 | Type::U32 | Type::I64, d) => {
-                let n = d.and_then(number).unwrap_or(0);
-                match (&self.field.ty, n) {
-                    (Type::I32, n) if n == i64::from(i32::MAX) => "i32::MAX".into(),
-                    (Type::I32, n) if n == i64::from(i32::MIN) => "i32::MIN".into(),
-                    (Type::I64, i64::MAX) => "i64::MAX".into(),
-                    _ => n.to_string(),
-                }
-            }
-            (Type::F64, _) => "0.0".into(),
-            (Type::Uuid, _) => "Uuid::ZERO".into(),
-            (Type::Str, _) => "Str::new()".into(),
-            (Type::Bytes, _) => "Bytes::new()".into(),
-            (Type::Array(_), _) => "Vec::new()".into(),
-            (Type::Struct(name), _) => format!("{name}::default()"),
-        };
-        if self.optional {
-            format!("Some({value})")
-        } else {
-            value
-        }
-    }
-
-    /// Returns a Rust expression that tests whether the field differs from its default.
-    fn differs(&self) -> String {
-        let x = format!("self.{}", self.name);
-        let collection = matches!(self.field.ty, Type::Str | Type::Bytes | Type::Array(_));
-        match (self.optional, self.field.default.as_deref()) {
-            (true, Some("null")) => format!("{x}.is_some()"),
-            (true, _) if collection => format!("{x}.as_ref().is_none_or(|x| !x.is_empty())"),
-            (true, _) => format!("{x}.as_ref().is_none_or(|x| *x != Default::default())"),
-            (false, _) if collection => format!("!{x}.is_empty()"),
-            (false, Some("true")) => format!("!{x}"),
-            (false, _) if self.field.ty == Type::Bool => x,
-            (false, _) => format!("{x} != {}", self.default()),
-        }
-    }
-
-    fn read(&self) -> String {
-        let (flex, null) = (&self.flex, &self.null);
-        match (&self.field.ty, self.optional) {
-            (Type::Str, false) => format!("d.str({flex})?"),
-            (Type::Str, true) => format!("d.opt_str({flex}, {null})?"),
-            (Type::Bytes, false) => format!("d.bytes({flex})?"),
-            (Type::Bytes, true) => format!("d.opt_bytes({flex}, {null})?"),
-            (Type::Array(_), false) => format!("d.array({flex}, v)?"),
-            (Type::Array(_), true) => format!("d.opt_array({flex}, {null}, v)?"),
-            (Type::Struct(name), false) => format!("{name}::read(d, v)?"),
-            (Type::Struct(_), true) if self.field.tag.is_some() => {
-                format!("d.opt_tagged_struct({null}, v)?")
-            }
-            (Type::Struct(_), true) => format!("d.opt_struct({null}, v)?"),
-            (fixed, _) => format!("d.{}()?", method(fixed)),
-        }
-    }
-
-    fn write(&self, at: &str) -> String {
-        let (flex, null, name) = (&self.flex, &self.null, &self.name);
-        match (&self.field.ty, self.optional) {
-            (Type::Str, false) => format!("e.str({flex}, &self.{name}, {at})?"),
-            (Type::Str, true) => format!("e.opt_str({flex}, {null}, self.{name}.as_ref(), {at})?"),
-            (Type::Bytes, false) => format!("e.bytes({flex}, &self.{name}, {at})?"),
-            (Type::Bytes, true) => {
-                format!("e.opt_bytes({flex}, {null}, self.{name}.as_ref(), {at})?")
-            }
-            (Type::Array(_), false) => format!("e.array({flex}, &self.{name}, v, {at})?"),
-            (Type::Array(_), true) => {
-                format!("e.opt_array({flex}, {null}, self.{name}.as_deref(), v, {at})?")
-            }
-            (Type::Struct(_), false) => format!("self.{name}.write(e, v)?"),
-            (Type::Struct(_), true) => {
-                let null_marker = if self.field.tag.is_some() { "0" } else { "-1" };
-                format!("e.opt_struct({null}, {null_marker}, self.{name}.as_ref(), v, {at})?")
-            }
-            (fixed, _) => format!("e.{}(self.{name})", method(fixed)),
-        }
-    }
-
-    fn arbitrary(&self) -> String {
-        let (present, null) = (&self.present, &self.null);
-        let value = match &self.field.ty {
-            Type::Array(_) => "g.array(v)".into(),
-            Type::Struct(name) => format!("{name}::arbitrary(g, v)"),
-            Type::Str => "g.str()".into(),
-            Type::Bytes => "g.bytes()".into(),
-            fixed => format!("g.{}()", method(fixed)),
-        };
-        let value = if self.optional {
-            format!("if {null} && g.bool() {{ None }} else {{ Some({value}) }}")
-        } else {
-            value
-        };
-        format!("if {present} {{ {value} }} else {{ {} }}", self.default())
-    }
-}
-
-fn rust_type(ty: &Type) -> String {
-    match ty {
-        Type::Bool => "bool".into(),
-        Type::I8 => "i8".into(),
-        Type::I16 => "i16".into(),
-        Type::U16 => "u16".into(),
-        Type::I32 => "i32".into(),
-        Type::U32 => "u32".into(),
-        Type::I64 => "i64".into(),
-        Type::F64 => "f64".into(),
-        Type::Uuid => "Uuid".into(),
-        Type::Str => "Str".into(),
-        Type::Bytes => "Bytes".into(),
-        Type::Struct(name) => name.clone(),
-        Type::Array(element) => format!("Vec<{}>", rust_type(element)),
-    }
-}
-
-/// The name of the `Decoder` and `Encoder` method for a fixed-size type.
-fn method(ty: &Type) -> String {
-    rust_type(ty).to_lowercase()
-}
+use crate::field::{FieldPlan, condition};
+use crate::parse::{Message, Struct, Type};
 
 /// Emits a struct and its codec.
 pub(crate) fn structure(out: &mut String, message: &Message, def: &Struct) {
@@ -191,10 +11,11 @@ pub(crate) fn structure(out: &mut String, message: &Message, def: &Struct) {
         .fields
         .iter()
         .filter(|f| !f.versions.intersect(message.versions).is_empty())
-        .map(|f| FieldPlan::new(f, message))
+        .map(|f| FieldPlan::new(f, def, message))
         .collect();
     let flexible = !message.flexible.is_empty();
     definition(out, def, &fields, flexible);
+    accessors(out, message, def, &fields);
     let name = &def.name;
     let sizes: Vec<String> = (message.versions.lo..=message.versions.hi)
         .map(|v| min_size(message, def, v).to_string())
@@ -214,11 +35,12 @@ pub(crate) fn structure(out: &mut String, message: &Message, def: &Struct) {
 
 fn definition(out: &mut String, def: &Struct, fields: &[FieldPlan<'_>], flexible: bool) {
     let name = &def.name;
+    let fields = || fields.iter().filter(|it| it.added.is_none());
     let _ = writeln!(
         out,
         "#[derive(Clone, Debug, PartialEq)]\npub struct {name} {{"
     );
-    for field in fields {
+    for field in fields() {
         let _ = writeln!(out, "pub {}: {},", field.name, field.rust_type());
     }
     if flexible {
@@ -228,13 +50,47 @@ fn definition(out: &mut String, def: &Struct, fields: &[FieldPlan<'_>], flexible
         out,
         "}}\nimpl Default for {name} {{ fn default() -> Self {{ Self {{"
     );
-    for field in fields {
+    for field in fields() {
         let _ = writeln!(out, "{}: {},", field.name, field.default());
     }
     if flexible {
         out.push_str("unknown_tagged_fields: Vec::new(),\n");
     }
     out.push_str("} } }\n");
+}
+
+/// Emits the methods of the fields that the released struct lacks.
+fn accessors(out: &mut String, message: &Message, def: &Struct, fields: &[FieldPlan<'_>]) {
+    let version = format!("let (v, flex) = ({}_i16, true);", message.versions.hi);
+    for (field, index) in fields.iter().filter_map(|it| Some((it, it.added?))) {
+        let (name, ty) = (&field.name, field.rust_type());
+        let (result, end) = match field.is_fallible() {
+            true => ("Result<Self, EncodeError>", "stored.map(|()| self)"),
+            false => ("Self", "debug_assert!(stored.is_ok()); self"),
+        };
+        let _ = writeln!(
+            out,
+            "impl {} {{ pub fn {name}(&self) -> {ty} {{ {version} \
+             added::get(&self.unknown_tagged_fields, {index}, |d| Ok({})).unwrap_or({}) }}\n\
+             pub fn with_{name}(mut self, {name}: {ty}) -> {result} {{ \
+             let stored = {}; {end} }} }}",
+            def.name,
+            field.read(),
+            field.default(),
+            store(message, field, "self.unknown_tagged_fields"),
+        );
+    }
+}
+
+/// Returns an expression that stores an added field's local variable in `list`.
+fn store(message: &Message, field: &FieldPlan<'_>, list: &str) -> String {
+    format!(
+        "added::set(&mut {list}, {}, {}, |e| {{ let (v, flex) = ({}_i16, true); {}; Ok(()) }})",
+        field.added.unwrap_or_default(),
+        field.differs(),
+        message.versions.hi,
+        field.write(&format!("\"{}\"", field.name)),
+    )
 }
 
 /// Returns the expression for whether the version is flexible. Emits a `flex` variable if the
@@ -260,7 +116,8 @@ fn read(out: &mut String, message: &Message, fields: &[FieldPlan<'_>], flexible:
             (None, present) => {
                 writeln!(
                     out,
-                    "let {name} = if {present} {{ {} }} else {{ {} }};",
+                    "let {name}: {} = if {present} {{ {} }} else {{ {} }};",
+                    field.rust_type(),
                     field.read(),
                     field.default()
                 )
@@ -298,7 +155,21 @@ fn read(out: &mut String, message: &Message, fields: &[FieldPlan<'_>], flexible:
             );
         }
     }
-    let names: Vec<&str> = fields.iter().map(|f| f.name.as_str()).collect();
+    construct(out, message, fields, flexible);
+}
+
+/// Emits the end of `read`, which builds the struct from the local variables.
+fn construct(out: &mut String, message: &Message, fields: &[FieldPlan<'_>], flexible: bool) {
+    let (added, own): (Vec<_>, Vec<_>) = fields.iter().partition(|f| f.added.is_some());
+    if !added.is_empty() {
+        out.push_str("added::clear(&mut unknown_tagged_fields);\n");
+    }
+    for field in added {
+        // What was decoded can be encoded.
+        let stored = store(message, field, "unknown_tagged_fields");
+        let _ = writeln!(out, "let _ = {stored};");
+    }
+    let names: Vec<&str> = own.iter().map(|f| f.name.as_str()).collect();
     let _ = writeln!(
         out,
         "Ok(Self {{ {}{} }})\n}}",
@@ -311,6 +182,18 @@ fn read(out: &mut String, message: &Message, fields: &[FieldPlan<'_>], flexible:
     );
 }
 
+/// Emits a variable for each added field. Returns the expression for the unknown tagged fields.
+fn bind_added(out: &mut String, fields: &[FieldPlan<'_>]) -> &'static str {
+    for field in fields.iter().filter(|it| it.added.is_some()) {
+        let _ = writeln!(out, "let {0} = self.{0}();", field.name);
+    }
+    if fields.iter().all(|it| it.added.is_none()) {
+        return "self.unknown_tagged_fields";
+    }
+    out.push_str("let unknown_tagged_fields = added::others(&self.unknown_tagged_fields);\n");
+    "unknown_tagged_fields"
+}
+
 fn write(
     out: &mut String,
     message: &Message,
@@ -321,6 +204,7 @@ fn write(
     out.push_str("fn write(&self, e: &mut Encoder, v: i16) -> Result<(), EncodeError> {\n");
     let flex = bind_flex(out, message);
     let at = |field: &FieldPlan<'_>| format!("\"{}.{}\"", def.name, field.name);
+    let unknown = bind_added(out, fields);
     for field in fields {
         let at = at(field);
         let mut lacks = String::new();
@@ -344,7 +228,7 @@ fn write(
         tagged.sort_by_key(|f| f.field.tag);
         let _ = writeln!(out, "if {flex} {{");
         if tagged.is_empty() {
-            let _ = writeln!(out, "e.unknown_tags(&self.unknown_tagged_fields)?;");
+            let _ = writeln!(out, "e.unknown_tags(&{unknown})?;");
         } else {
             for (i, field) in tagged.iter().enumerate() {
                 let present = match field.present.as_str() {
@@ -357,10 +241,7 @@ fn write(
                 .map(|i| format!("usize::from(t{i})"))
                 .collect::<Vec<_>>()
                 .join(" + ");
-            let _ = writeln!(
-                out,
-                "let mut raw = e.begin_tags({count}, &self.unknown_tagged_fields)?;"
-            );
+            let _ = writeln!(out, "let mut raw = e.begin_tags({count}, &{unknown})?;");
             for (i, field) in tagged.iter().enumerate() {
                 let tag = field.field.tag.unwrap_or_default();
                 let _ = writeln!(
@@ -375,7 +256,7 @@ fn write(
             "true" => writeln!(out, "}}"),
             _ => writeln!(
                 out,
-                "}} else if !self.unknown_tagged_fields.is_empty() {{ \
+                "}} else if !{unknown}.is_empty() {{ \
                  return Err(lacks(\"{}.unknown_tagged_fields\", v)); }}",
                 def.name
             ),
@@ -436,7 +317,7 @@ fn arbitrary(
         "#[cfg(test)]\nimpl crate::arbitrary::Arbitrary for {name} {{ \
          fn arbitrary(g: &mut crate::arbitrary::Gen<'_>, v: i16) -> Self {{ Self {{"
     );
-    for field in fields {
+    for field in fields.iter().filter(|it| it.added.is_none()) {
         let _ = writeln!(out, "{}: {},", field.name, field.arbitrary());
     }
     if flexible {
@@ -451,5 +332,10 @@ fn arbitrary(
             condition(message.flexible, message.versions)
         );
     }
-    out.push_str("} } }\n");
+    out.push('}');
+    for field in fields.iter().filter(|it| it.added.is_some()) {
+        let unwrap = if field.is_fallible() { ".unwrap()" } else { "" };
+        let _ = write!(out, ".with_{}({}){unwrap}", field.name, field.arbitrary());
+    }
+    out.push_str(" } }\n");
 }

@@ -11,6 +11,7 @@ mod emit;
 mod emit_api;
 mod emit_serde;
 mod emit_struct;
+mod field;
 mod names;
 mod parse;
 

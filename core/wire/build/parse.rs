@@ -115,6 +115,8 @@ pub(crate) struct Field {
     pub(crate) tag: Option<u32>,
     pub(crate) default: Option<String>,
     pub(crate) ignorable: bool,
+    /// Whether the released struct lacks the field, although it has the field's versions.
+    is_added: bool,
     /// Overrides the message's flexible versions for this field.
     pub(crate) flexible: Option<Versions>,
 }
@@ -145,6 +147,8 @@ pub(crate) struct Message {
     pub(crate) kind: Kind,
     pub(crate) key: Option<i16>,
     pub(crate) versions: Versions,
+    /// The first version that the released types lack. 0 if they lack the whole message.
+    pub(crate) added: Option<i16>,
     pub(crate) flexible: Versions,
     pub(crate) latest_unstable: bool,
     pub(crate) listeners: Vec<String>,
@@ -154,6 +158,23 @@ pub(crate) struct Message {
 impl Message {
     pub(crate) fn find(&self, name: &str) -> Option<&Struct> {
         self.structs.iter().find(|s| s.name == name)
+    }
+
+    /// Whether the released enums lack this message.
+    pub(crate) fn is_added(&self) -> bool {
+        self.added == Some(0)
+    }
+
+    /// The highest version whose fields are all fields of the Rust structs.
+    pub(crate) fn released_max(&self) -> i16 {
+        let added = self.added.filter(|version| *version > 0);
+        added.map_or(self.versions.hi, |version| version - 1)
+    }
+
+    /// Whether `def` is a released struct that lacks `field`.
+    pub(crate) fn is_added_field(&self, def: &Struct, field: &Field) -> bool {
+        let is_new = |field: &Field| self.added.is_some_and(|first| field.versions.lo >= first);
+        field.is_added || is_new(field) && !def.fields.iter().all(is_new)
     }
 }
 
@@ -269,6 +290,7 @@ fn heading(file: &Path, text: &str) -> Result<Message, String> {
         kind,
         key: None,
         versions: Versions::NONE,
+        added: None,
         flexible: Versions::NONE,
         latest_unstable: false,
         listeners: Vec::new(),
@@ -282,6 +304,7 @@ fn heading(file: &Path, text: &str) -> Result<Message, String> {
         match word.split_once('=').unwrap_or((word, "")) {
             ("key", v) => message.key = Some(v.parse().map_err(|_| format!("bad key `{v}`"))?),
             ("versions", v) => message.versions = versions(v)?,
+            ("added", v) => message.added = Some(versions(v)?.lo),
             ("flexible", v) => message.flexible = versions(v)?,
             ("listeners", v) => message.listeners = v.split(',').map(str::to_owned).collect(),
             ("latest-unstable", "") => message.latest_unstable = true,
@@ -318,6 +341,7 @@ fn field(line: usize, words: &[&str]) -> Result<Field, String> {
         tag: None,
         default: None,
         ignorable: false,
+        is_added: false,
         flexible: None,
     };
     for word in attributes {
@@ -327,8 +351,9 @@ fn field(line: usize, words: &[&str]) -> Result<Field, String> {
             ("default", v) => field.default = Some(v.to_owned()),
             ("flexible", v) => field.flexible = Some(versions(v)?),
             ("ignorable", "") => field.ignorable = true,
-            // `key` marks a lookup key. It does not affect the encoding.
-            ("key", "") => {}
+            ("added", "") => field.is_added = true,
+            // A lookup key, and a later name in Kafka, do not affect the encoding.
+            ("key", "") | ("kafka", _) => {}
             _ => return Err(format!("unknown attribute `{word}`")),
         }
     }

@@ -5,7 +5,7 @@ use core::ops::RangeInclusive;
 
 use crate::messages::{API_INFO, ApiKey};
 
-/// An API key that Kafka does not define.
+/// An API key that is not an [`ApiKey`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown API key {0}")]
 pub struct UnknownApiKey(pub i16);
@@ -39,8 +39,9 @@ impl ApiKey {
         self.info().name
     }
 
-    /// The versions that the schema defines. The range is empty for the four APIs that Kafka 4
-    /// removed. A broker may advertise fewer versions; see also [`ApiKey::latest_unstable`].
+    /// The versions up to [`Message::MAX_VERSION`](crate::Message::MAX_VERSION). The range is empty
+    /// for the four APIs that Kafka 4 removed. A broker may advertise other versions; see also
+    /// [`ApiKey::latest_unstable`].
     pub fn valid_versions(self) -> RangeInclusive<i16> {
         self.info().min..=self.info().max
     }

@@ -1,4 +1,4 @@
-//! [`ErrorCode`] lists every error of Kafka 4.3.
+//! [`ErrorCode`] has a variant for every error of Kafka 4.3, and a constant for each later one.
 //!
 //! A client decides whether to retry from the code alone, so the retriable flag is part of the
 //! protocol.
@@ -195,6 +195,15 @@ impl ErrorCode {
     pub const fn is_none(self) -> bool {
         matches!(self, ErrorCode::None)
     }
+}
+
+impl ErrorCode {
+    /// DeleteGroups could not complete.
+    pub const GROUP_DELETION_FAILED: i16 = 134;
+    /// The broker could not store a streams group's topology description.
+    pub const STREAMS_TOPOLOGY_DESCRIPTION_UPDATE_FAILED: i16 = 135;
+    /// No controller with this id is registered.
+    pub const CONTROLLER_ID_NOT_REGISTERED: i16 = 136;
 }
 
 impl From<ErrorCode> for i16 {

@@ -1,4 +1,4 @@
-//! Codecs for Apache Kafka 4.3: RPC messages, metadata records, coordinator records and record
+//! Codecs for Apache Kafka 4.4: RPC messages, metadata records, coordinator records and record
 //! batches.
 //!
 //! The build script generates the message types from one compact table per message (see
@@ -42,7 +42,7 @@ pub use codec::{
     RawTaggedField,
 };
 pub use error_code::ErrorCode;
-pub use framing::METADATA_FRAME_VERSION;
+pub use framing::{AddedRecord, METADATA_FRAME_VERSION};
 pub use str::Str;
 pub use uuid::{ParseUuidError, Uuid};
 

@@ -64,7 +64,7 @@ struct LifecycleTask<I: Io> {
     broker_changes: BrokerChanges,
     shutting_down: watch::Receiver<bool>,
     registered: watch::Sender<Option<i64>>,
-    /// Notified when a confirmation of the lease begins.
+    /// Notified when a confirmation of the lease begins, or the cordoned directories change.
     heartbeat_wanted: Arc<Notify>,
     lease_start: watch::Sender<Option<Instant>>,
 }
@@ -84,8 +84,14 @@ impl BrokerLifecycle {
             metadata.cache.node_id(),
             watch::channel(Leaderless::default()),
         );
+        let heartbeat_wanted = Arc::<Notify>::default();
+        let (wanted, directories) = (Arc::clone(&heartbeat_wanted), storage.clone());
         metadata.cache.add_listener(move |image, delta| {
             changes.send_if_modified(|it| it.on_metadata(me, image, delta));
+            let cordoned = directories.cordoned_directories();
+            if image.cordon_change(me, &cordoned).is_some() {
+                wanted.notify_one();
+            }
         });
         let advertised = endpoints
             .iter()
@@ -110,7 +116,7 @@ impl BrokerLifecycle {
             incarnation: Uuid::ZERO,
             shutting_down: shutdown_receiver,
             registered: sender,
-            heartbeat_wanted: Arc::default(),
+            heartbeat_wanted,
             lease_start: watch::Sender::default(),
         };
         let running = async move {
@@ -254,13 +260,14 @@ impl<I: Io> LifecycleTask<I> {
     fn heartbeat(&mut self) -> BrokerHeartbeatRequest {
         let leaderless = self.leaderless.borrow_and_update().clone();
         let reports = log_reports_field(&self.storage.log_reports(&leaderless));
-        let Metadata { cache, status, .. } = &self.metadata;
+        let cache = &self.metadata.cache;
+        let supports_cordons = cache.image().supports_cordoned_directories();
         let (want_fence, offset) = self.machine.heartbeat_fields(cache.reconciled_offset());
         BrokerHeartbeatRequest {
             want_fence,
             broker_id: cache.node_id(),
             current_metadata_offset: offset,
-            cordoned_log_dirs: status.cordoned_log_dirs(&cache.image()),
+            cordoned_log_dirs: supports_cordons.then(|| self.storage.cordoned_directories()),
             unknown_tagged_fields: vec![clock_field(self.io.now().wall), reports],
             ..Default::default()
         }

@@ -10,6 +10,7 @@
 //! configures a standalone node: both roles, node id 1, and itself as the only voter.
 
 mod acted_on;
+mod controller_keys;
 mod cordoned;
 mod directories;
 #[cfg(test)]
@@ -329,6 +330,7 @@ impl BrokerConfig {
             warnings.push(format!("accepted, without effect in this version: {keys}"));
         }
         warnings.extend(remote::warning(self));
+        warnings.extend(controller_keys::warning(self));
         let frame_max = self.get_usize("socket.request.max.bytes");
         if frame_max > FRAME_BYTES_MAX {
             warnings.push(format!(

@@ -1,8 +1,9 @@
 //! Decodes a frame, authorizes and throttles its request, calls its handler and encodes the
 //! response.
 //!
-//! `table` is the only list of the supported APIs. An API is advertised exactly when it has a row
-//! there, and a row must say how the API is authorized, throttled and routed.
+//! `table` lists the supported APIs, and `added` those that have no [`ApiKey`]. An API is
+//! advertised exactly when it is listed, and its entry says how it is authorized, throttled and
+//! routed.
 //!
 //! A malformed request closes the connection, as in Kafka: client and broker disagree about the
 //! frame's layout, so neither can continue. Only ApiVersions gets a response in any version,
@@ -14,6 +15,7 @@
 //! Two handlers are here and not in [`crate::handlers`], because they use the table:
 //! [`api_versions`] reports it, and [`envelope`] dispatches the request that it embeds.
 
+mod added;
 pub mod api_versions;
 mod authorization;
 pub mod envelope;
@@ -37,7 +39,9 @@ use ottla_io::Io;
 use ottla_wire::{
     ApiRequest, DecodeError, Decoder, EncodeError, Encoder, Message, Pieces, Str, UnknownApiKey,
     codec::{ALLOCATION_FACTOR, ALLOCATION_FLOOR},
-    messages::{ApiKey, RequestHeader, ResponseHeader, api_versions_response::ApiVersion},
+    messages::{
+        AddedApi, ApiKey, RequestHeader, ResponseHeader, api_versions_response::ApiVersion,
+    },
 };
 
 pub(crate) use self::table::SERVED;
@@ -180,6 +184,8 @@ pub struct Request {
     body: Decoder,
     /// Whether this is an ApiVersions request in an unsupported version.
     unsupported_api_versions: bool,
+    /// The API, if it has no [`ApiKey`]. The context then has that of a similar API.
+    added: Option<AddedApi>,
 }
 
 /// Decodes a frame's request header.
@@ -215,8 +221,15 @@ fn served_api(
     else {
         return Err(RequestError::NoHeader { len: frame.len() });
     };
-    let api = ApiKey::try_from(i16::from_be_bytes([key_high, key_low]))?;
+    let key = i16::from_be_bytes([key_high, key_low]);
     let version = i16::from_be_bytes([version_high, version_low]);
+    let api = match ApiKey::try_from(key) {
+        Ok(api) => api,
+        Err(unknown) => {
+            let similar = added::similar(key, version, connection.is_for_controllers);
+            return Ok((similar.ok_or(unknown)?, version, true));
+        }
+    };
     let served = version_ranges(api).filter(|_| is_served_on(api, connection.is_for_controllers));
     let served = served.ok_or(RequestError::ApiNotServed { api })?;
     let is_served = served.served.contains(&version);
@@ -271,6 +284,7 @@ fn decode_header(
         },
         body,
         unsupported_api_versions: !is_served,
+        added: added::find(header.request_api_key),
     })
 }
 
@@ -316,7 +330,10 @@ pub(crate) fn start<I: Io>(broker: &Arc<Broker<I>>, request: Request) -> Started
             encode(&request.context, &response).map(RequestOutcome::Respond),
         );
     }
-    route(Arc::clone(broker), request)
+    match request.added {
+        None => route(Arc::clone(broker), request),
+        Some(api) => added::route(Arc::clone(broker), api, request),
+    }
 }
 
 impl Started {
@@ -352,7 +369,10 @@ pub fn advertised(is_for_controllers: bool) -> Vec<ApiVersion> {
             ..Default::default()
         })
     };
-    SERVED.iter().filter_map(entry).collect()
+    let served = SERVED.iter().filter_map(entry);
+    served
+        .chain(added::advertised(is_for_controllers))
+        .collect()
 }
 
 /// The response's frame: length, header and body. Its payloads are not copied.

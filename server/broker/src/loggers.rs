@@ -3,7 +3,7 @@
 //!
 //! A logger is a Rust module path and covers its submodules; `root` covers all others. Names use
 //! dots, as in Java, because `kafka-configs` rejects colons. Levels are local to the process and
-//! reset at a restart, as in Kafka.
+//! reset at a restart, as in Kafka. The loggers that Kafka's runbooks name are aliases of modules.
 
 use std::{
     collections::BTreeMap,
@@ -39,6 +39,34 @@ const MODULES: &[&str] = &[
     "ottla_core.log",
     "ottla_core.metadata",
     "ottla_io",
+];
+
+/// Loggers of Kafka, and the modules that do their work. A module's own level comes first, and then
+/// that of its last alias here that has one.
+#[rustfmt::skip]
+const ALIASES: &[(&str, &[&str])] = &[
+    ("kafka", &["ottla", "ottla_core", "ottla_io"]),
+    ("kafka.authorizer.logger", &["ottla.authorizer"]),
+    ("kafka.cluster", &["ottla_core.partition", "ottla_core.replication"]),
+    ("kafka.cluster.Partition", &["ottla_core.partition"]),
+    ("kafka.cluster.Replica", &["ottla_core.replication"]),
+    ("kafka.coordinator.transaction", &["ottla.transactions", "ottla_core.transaction"]),
+    ("kafka.log", &["ottla.storage", "ottla_core.log"]),
+    ("kafka.log.LogCleaner", &["ottla.storage.cleaner", "ottla_core.log.cleaner"]),
+    ("kafka.network", &["ottla.net"]),
+    ("kafka.network.SocketServer", &["ottla.net"]),
+    ("kafka.server", &["ottla.dispatch", "ottla.handlers", "ottla.replication"]),
+    ("kafka.server.ControllerServer", &["ottla_core.controller"]),
+    ("kafka.server.KafkaApis", &["ottla.handlers"]),
+    ("kafka.server.KafkaRequestHandler", &["ottla.dispatch"]),
+    ("kafka.server.ReplicaManager", &["ottla.replication"]),
+    ("kafka.request.logger", &["ottla.dispatch"]),
+    ("org.apache.kafka", &["ottla_core"]),
+    ("org.apache.kafka.controller", &["ottla_core.controller"]),
+    ("org.apache.kafka.coordinator.group", &["ottla.coordinator", "ottla_core.group"]),
+    ("org.apache.kafka.raft", &["ottla.quorum", "ottla_core.quorum"]),
+    ("org.apache.kafka.storage.internals.log.LogCleaner", &["ottla.storage.cleaner", "ottla_core.log.cleaner"]),
+    ("state.change.logger", &["ottla.metadata"]),
 ];
 
 /// Kafka's levels and their `tracing` equivalents. `tracing` has no fatal level, so `FATAL` maps to
@@ -152,7 +180,8 @@ impl fmt::Debug for Loggers {
 
 impl Levels {
     fn read(filter: &str) -> Self {
-        let own = MODULES.iter().map(|name| ((*name).to_owned(), None));
+        let names = MODULES.iter().chain(ALIASES.iter().map(|(name, _)| name));
+        let own = names.map(|name| ((*name).to_owned(), None));
         let mut levels = Self {
             root: "ERROR",
             own: own.collect(),
@@ -216,11 +245,24 @@ impl Levels {
         Ok(())
     }
 
+    /// The loggers that have a level of their own, or from an alias.
+    fn explicit(&self) -> BTreeMap<&str, &'static str> {
+        let aliased = ALIASES.iter().flat_map(|(alias, modules)| {
+            let level = self.own.get(*alias).copied().flatten();
+            modules
+                .iter()
+                .filter_map(move |module| Some((*module, level?)))
+        });
+        let own = self.own.iter();
+        let own = own.filter_map(|(name, level)| Some((name.as_str(), (*level)?)));
+        aliased.chain(own).collect()
+    }
+
     /// A logger's own level, or that of its nearest ancestor.
     fn effective_level(&self, name: &str) -> &'static str {
-        let mut name = name;
+        let (mut name, explicit) = (name, self.explicit());
         loop {
-            if let Some(Some(level)) = self.own.get(name) {
+            if let Some(level) = explicit.get(name) {
                 return level;
             }
             match name.rsplit_once('.') {
@@ -238,14 +280,11 @@ impl Levels {
                 .find(|(kafka, _)| *kafka == level)
                 .map_or("info", |l| l.1)
         };
-        let own = self.own.iter();
-        let own = own.filter_map(|(name, level)| {
-            Some(format!(
-                "{}={}",
-                name.replace('.', "::"),
-                tracing((*level)?)
-            ))
-        });
+        let mut modules = self.explicit();
+        modules.retain(|name, _| ALIASES.iter().all(|(alias, _)| alias != name));
+        let own = modules
+            .into_iter()
+            .map(|(name, level)| format!("{}={}", name.replace('.', "::"), tracing(level)));
         let pieces: Vec<String> = std::iter::once(tracing(self.root).to_owned())
             .chain(own)
             .chain(self.rest.iter().cloned())
@@ -308,6 +347,24 @@ mod tests {
         assert_eq!(
             *applied,
             [first, "error,a::b=error,[span]=debug".to_owned()]
+        );
+    }
+
+    #[test]
+    fn logger_of_kafka_sets_the_modules_that_have_no_level_of_their_own() {
+        let applied = Arc::new(Mutex::new(String::new()));
+        let seen = Arc::clone(&applied);
+        let loggers = Loggers::new("warn,ottla::storage=error", move |filter: &str| {
+            filter.clone_into(&mut seen.lock().unwrap());
+        });
+        let debug = change("kafka.log", SET, Some("DEBUG"));
+        loggers.alter(&[debug], false).unwrap();
+        assert_eq!(level_for(&loggers, "kafka.log.LogCleaner"), "DEBUG");
+        assert_eq!(level_for(&loggers, "ottla_core.log"), "DEBUG");
+        assert_eq!(level_for(&loggers, "kafka.server.ReplicaManager"), "WARN");
+        assert_eq!(
+            *applied.lock().unwrap(),
+            "warn,ottla::storage=error,ottla_core::log=debug"
         );
     }
 

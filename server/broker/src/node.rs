@@ -13,6 +13,7 @@ use std::{
 };
 
 use ottla_core::{
+    controller::Request,
     limits::SHUTDOWN_LINGER,
     metadata::{Endpoint, ResourceType},
     telemetry::Subscriptions,
@@ -82,7 +83,7 @@ impl<I: Io> Broker<I> {
             groups.configure(image, layers.file);
             ShareStates::new(io.clone(), storage.clone(), node_id, layers)
         });
-        let shares = Shares::new(io.clone(), metadata.clone(), groups.clone(), states);
+        let shares = Shares::new(&io, &metadata, &storage, groups.clone(), states);
         publish_metadata(&metadata, groups.clone(), transactions.clone(), &shares);
         let fetch_sessions = FetchSessions::new(
             settings.fetch_session_slots,
@@ -188,13 +189,42 @@ impl<I: Io> Broker<I> {
         });
     }
 
+    /// Keeps the cordoned directories of a standalone node in its registration. Other brokers
+    /// report them in heartbeats.
+    fn register_cordons(self: &Arc<Self>) {
+        let (broker, broker_id) = (Arc::downgrade(self), self.settings.node_id);
+        let (io, storage) = (self.io.clone(), self.storage.clone());
+        self.metadata.cache.add_listener(move |image, _| {
+            let cordoned = storage.cordoned_directories();
+            let Some(directories) = image.cordon_change(broker_id, &cordoned) else {
+                return;
+            };
+            let broker = broker.clone();
+            let register = async move {
+                let request = Request::Cordon {
+                    broker_id,
+                    directories,
+                };
+                if let Some(broker) = broker.upgrade()
+                    && let Err(error) = broker.metadata.controller.submit(request).await
+                {
+                    tracing::warn!(%error, "failed to register the cordoned log directories");
+                }
+            };
+            io.spawn_detached("cordon", Box::pin(register));
+        });
+    }
+
     /// On a cluster node, starts replication and registers the broker with the controller.
     fn join(
         self: &Arc<Self>,
         network: &Network,
         endpoints: Vec<Endpoint>,
     ) -> Option<BrokerLifecycle> {
-        let cluster = self.settings.metadata.cluster.clone()?;
+        let Some(cluster) = self.settings.metadata.cluster.clone() else {
+            self.register_cordons();
+            return None;
+        };
         let (io, metadata) = (&self.io, self.metadata.clone());
         replication::start(io, self.storage.clone(), metadata.clone(), &cluster);
         let mut listeners = self.settings.net.listeners.iter().zip(network.addresses());
@@ -322,6 +352,9 @@ async fn open_storage<I: Io>(
     io: &I,
     settings: &BrokerSettings,
 ) -> Result<(Storage<I>, Option<ClockFile<I>>), StartError> {
+    let checked =
+        crate::metadata::newer_release::check_levels(io, &settings.metadata.metadata_log_dir);
+    checked.await.map_err(crate::metadata::StartError::from)?;
     restored::check_device(io, settings).await?;
     let clock = ClockFile::open(io, &settings.metadata).await;
     let storage = Storage::open(io.clone(), settings.storage.clone()).await;
@@ -416,5 +449,6 @@ fn publish_metadata<I: Io>(
             shares.on_metadata_changed();
         }
         metadata::config_warnings::warn_of_configs(settings.node_id, image, delta);
+        metadata::config_warnings::warn_of_lowered_min_isr(&settings.file, image, delta);
     });
 }

@@ -30,6 +30,7 @@ const FILES: &[(&str, &str)] = files![
     "pages/acls.js",
     "pages/broker.js",
     "pages/brokers.js",
+    "pages/dead-letters.js",
     "pages/group.js",
     "pages/groups.js",
     "pages/overview.js",

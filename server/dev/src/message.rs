@@ -152,7 +152,7 @@ impl Request {
                 for topic in commit.topics {
                     let offsets = topic.partitions.iter();
                     let offsets = offsets.map(|it| (it.partition_index, it.committed_offset));
-                    self.add(&topic.name.detach(), offsets);
+                    self.add(&topic_name(&topic.name, topic.topic_id(), names), offsets);
                 }
             }
             ApiKey::OffsetFetch => {
@@ -262,7 +262,7 @@ impl Response {
             ),
             ApiKey::TxnOffsetCommit => add_topics!(
                 self, TxnOffsetCommitResponse::decode(body, version).ok()?.topics,
-                |topic| topic.name.detach(),
+                |topic| topic_name(&topic.name, topic.topic_id(), names),
                 partitions, |it| (it.partition_index, it.error_code, -1)
             ),
             ApiKey::ListOffsets => add_topics!(

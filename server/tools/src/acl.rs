@@ -51,7 +51,7 @@ struct Selection {
     /// Deny this principal.
     #[arg(long, value_name = "PRINCIPAL")]
     deny_principal: Vec<String>,
-    /// The client's IP address; every address by default.
+    /// The client's IP address, or its network as in 10.0.0.0/8; every address by default.
     #[arg(long, value_name = "ADDRESS", aliases = ["allow-host", "deny-host"])]
     host: Vec<String>,
     /// Read, Write, Create, Delete, Alter, Describe, ClusterAction, DescribeConfigs, AlterConfigs,
@@ -240,9 +240,12 @@ fn host(given: Option<Str>) -> Result<Str, Failure> {
     let Some(given) = given.filter(|host| *host != *WILDCARD) else {
         return Ok(WILDCARD.into());
     };
+    if ottla_core::security::acl::is_network(&given) {
+        return Ok(given);
+    }
     let address = given
         .parse()
-        .map_err(|_| Failure::new(format!("{given} is not an IP address")))?;
+        .map_err(|_| Failure::new(format!("{given} is not an IP address or a network")))?;
     Ok(Caller::new(Principal::anonymous(), address).host().into())
 }
 

@@ -207,7 +207,7 @@ pub(crate) fn run(args: ConfigArgs) -> ExitCode {
 fn warn_of_unknown_keys(sets: &[ConfigAlteration]) {
     for ConfigAlteration { name, .. } in sets {
         if dynamic_broker_key(name).is_none() && !name.starts_with("listener.name.") {
-            tool::warn(&format!("{name} is not a broker key of Apache Kafka 4.3"));
+            tool::warn(&format!("{name} is not a broker key of Apache Kafka 4.4"));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `ottla group`: list, describe, reset-offsets, delete and why.
+//! `ottla group`: list, describe, reset-offsets, delete, dead-letters, resend and why.
 
 use std::{collections::BTreeMap, process::ExitCode};
 
@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::{
     connection::Cluster,
+    group_dead_letters,
     recordings::why::{self, WhyArgs},
     tool::{self, Failure},
     units::{self, Time},
@@ -64,6 +65,10 @@ enum OnlineCommand {
         #[arg(required = true)]
         groups: Vec<String>,
     },
+    /// Lists the records that a share group has rejected or given up, from its dead-letter topic.
+    DeadLetters(group_dead_letters::ListArgs),
+    /// Produces the records of dead letters to their partitions again.
+    Resend(group_dead_letters::ResendArgs),
 }
 
 #[derive(Debug, Args)]
@@ -111,8 +116,13 @@ pub(crate) fn run(args: GroupArgs) -> ExitCode {
         GroupCommand::Why { group, args } => return tool::exit(why::group(&group, &args)),
     };
     tool::run(|io| async move {
-        let admin = args.cluster.admin(&io).await?;
+        let session = args.cluster.session(&io).await?;
+        let admin = session.admin()?;
         match command {
+            OnlineCommand::DeadLetters(it) => group_dead_letters::list(&session, &admin, it).await,
+            OnlineCommand::Resend(it) => {
+                group_dead_letters::resend(&io, &session, &admin, it).await
+            }
             OnlineCommand::List { json } => list(&admin, json).await,
             OnlineCommand::Describe { group, json } => describe(&admin, &group, json).await,
             OnlineCommand::ResetOffsets(mut reset) => {

@@ -199,7 +199,7 @@ impl InitialControllerArgs {
 /// The initial feature levels of a new cluster.
 #[derive(Debug, Args)]
 struct FeatureArgs {
-    /// Use the feature levels of this Kafka release (3.3 to 4.3), so that nodes of that release can
+    /// Use the feature levels of this Kafka release (3.3 to 4.4), so that nodes of that release can
     /// be part of the cluster.
     #[arg(long, short, value_name = "VERSION")]
     release_version: Option<String>,
@@ -233,7 +233,7 @@ impl FeatureArgs {
             }
             (Some(release), None) => metadata_version_of(release).ok_or_else(|| {
                 Failure::new(format!(
-                    "unknown release {release}; supported releases are 3.3 to 4.3"
+                    "unknown release {release}; supported releases are 3.3 to 4.4"
                 ))
             })?,
             (None, level) => level.unwrap_or(METADATA_VERSION_LATEST),

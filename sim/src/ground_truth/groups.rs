@@ -16,8 +16,10 @@ const SHARED_ASSIGNMENT: &str = "shared_assignment";
 const UNASSIGNED_TASK: &str = "unassigned_task";
 pub(crate) const WRONG_DELIVERY: &str = "wrong_delivery";
 const UNDELIVERED_RECORD: &str = "undelivered_record";
+pub(crate) const WRONG_DEAD_LETTER: &str = "wrong_dead_letter";
+const MISSING_DEAD_LETTER: &str = "missing_dead_letter";
 
-pub(crate) const INVARIANTS: [(&str, &str); 4] = [
+pub(crate) const INVARIANTS: [(&str, &str); 6] = [
     (
         SHARED_ASSIGNMENT,
         "No two members of a group own a partition or active task at once, and no Streams process has a task twice.",
@@ -33,6 +35,14 @@ pub(crate) const INVARIANTS: [(&str, &str); 4] = [
     (
         UNDELIVERED_RECORD,
         "A share group delivers every record until a member accepts or rejects it, or it nears the delivery limit.",
+    ),
+    (
+        WRONG_DEAD_LETTER,
+        "A dead letter names a record that was given up and never accepted, and has that record's value.",
+    ),
+    (
+        MISSING_DEAD_LETTER,
+        "A record gets a dead letter once its rejection, or its release at the delivery limit, is confirmed.",
     ),
 ];
 
@@ -82,6 +92,13 @@ struct Delivery {
     final_since: Option<u64>,
     /// The sequence at which a release was last confirmed, and the count that it stored.
     released: Option<(u64, i16)>,
+    /// The value that members have got.
+    value: String,
+    /// Whether a member has tried to reject the record.
+    may_be_rejected: bool,
+    /// The last confirmed accept (false) or reject (true).
+    is_rejected: Option<bool>,
+    has_dead_letter: bool,
 }
 
 #[derive(Debug, Default)]
@@ -243,6 +260,57 @@ impl GroupLedger {
             true => _ = delivery.final_since.get_or_insert(sequence),
             false => delivery.released = Some((sequence, count)),
         }
+    }
+
+    /// A member is about to acknowledge a record with this value.
+    pub(crate) fn on_processed(&mut self, record: RecordId, value: &str, is_rejected: bool) {
+        let delivery = self.deliveries.entry(record).or_default();
+        value.clone_into(&mut delivery.value);
+        delivery.may_be_rejected |= is_rejected;
+    }
+
+    /// The broker has confirmed an accept or a reject.
+    pub(crate) fn on_finished(&mut self, record: RecordId, is_rejected: bool) {
+        self.deliveries.entry(record).or_default().is_rejected = Some(is_rejected);
+    }
+
+    /// The dead-letter topic has a letter for delivery `count` of a record.
+    pub(crate) fn on_dead_letter(
+        &mut self,
+        (record, count): (RecordId, i16),
+        value: &str,
+    ) -> Option<Finding> {
+        comparisons::count(WRONG_DEAD_LETTER);
+        let delivery = self.deliveries.entry(record).or_default();
+        delivery.has_dead_letter = true;
+        let problem = if count < DELIVERY_LIMIT && !delivery.may_be_rejected {
+            format!("no member has rejected it, and it had only {count} deliveries")
+        } else if count < DELIVERY_LIMIT && delivery.is_rejected == Some(false) {
+            "a member has accepted it".to_owned()
+        } else if !delivery.value.is_empty() && delivery.value != value {
+            format!("its value is {:?}, and not {value:?}", delivery.value)
+        } else {
+            return None;
+        };
+        let (partition, offset) = record;
+        let detail =
+            format!("{QUEUE}-{partition} offset {offset} has a dead letter, but {problem}");
+        Some((WRONG_DEAD_LETTER, detail))
+    }
+
+    /// A record that was given up and has no dead letter yet.
+    pub(crate) fn missing_dead_letter(&self) -> Option<Finding> {
+        let mut given_up = self
+            .deliveries
+            .iter()
+            .filter(|(_, it)| match it.is_rejected {
+                Some(is_rejected) => is_rejected,
+                None => it.released.is_some_and(|it| it.1 == DELIVERY_LIMIT),
+            });
+        comparisons::add(MISSING_DEAD_LETTER, given_up.clone().count());
+        let ((partition, offset), _) = given_up.find(|(_, it)| !it.has_dead_letter)?;
+        let detail = format!("{QUEUE}-{partition} offset {offset} has no dead letter");
+        Some((MISSING_DEAD_LETTER, detail))
     }
 
     /// What still keeps the groups from being complete. Each of `tasks` needs one holder.

@@ -50,7 +50,7 @@ pub(crate) use self::{
     committed_log::CommittedLog,
     groups::{
         Finding, GroupLedger, Holder, INVARIANTS as GROUP_INVARIANTS, Lock, RecordId,
-        WRONG_DELIVERY,
+        WRONG_DEAD_LETTER, WRONG_DELIVERY,
     },
     replay_divergence::{RecordingFile, check_recordings},
     tiering::Tier,
@@ -65,7 +65,7 @@ use crate::{
     io::SimIo,
     probes::{self, Changes, Exchange, Observer},
     scenario::Scenario,
-    settings::{INPUT, OFFSETS, OUTPUT, QUEUE, TABLE},
+    settings::{DEAD_LETTERS, INPUT, OFFSETS, OUTPUT, QUEUE, TABLE},
     world::{Node, World},
 };
 
@@ -380,6 +380,11 @@ impl GroundTruth {
         losses.are_intact(&[QUEUE, "__share_group_state", OFFSETS])
             && (!self.cluster.scenario.workload.transactional_sharers
                 || losses.are_intact(&["__transaction_state"]))
+    }
+
+    /// The same for the share group's dead letters.
+    pub(crate) fn has_intact_dead_letters(&self) -> bool {
+        self.has_intact_groups() && self.cluster.losses.are_intact(&[DEAD_LETTERS])
     }
 
     /// Whether the ELR of the partition in this directory has a member.

@@ -374,7 +374,10 @@ impl Harness {
             Role::Streamer => streamer::run(member(own), random, stop).boxed(),
             Role::Transactor => transactor::run(plan(own), random, stop).boxed(),
             Role::Copier => copier::run(plan(own), random, stop).boxed(),
-            Role::Provisioner => provisioner::run(own, random, stop).boxed(),
+            Role::Provisioner => {
+                let replicas = self.scenario().cluster.automatic_replicas();
+                provisioner::run(own, replicas, random, stop).boxed()
+            }
             Role::Operator => {
                 operator::run(own, self.scenario().topics.clone(), random, stop).boxed()
             }

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use ottla_client::admin::{Admin, ConfigAlteration, ConfigResource, ResourceType};
+use ottla_core::share::dead_letters::{COPY_ENABLE, TOPIC_NAME};
 
 use super::harness::Harness;
 use crate::{
     ground_truth,
     io::SimIo,
+    settings::DEAD_LETTERS,
     workload::{
         groups::{sharer, streamer, subscriber},
         operator,
@@ -33,6 +35,10 @@ impl Harness {
                     "share.isolation.level",
                     "read_committed",
                 ));
+            }
+            if self.workload().dead_letters {
+                changes.push(ConfigAlteration::set(TOPIC_NAME, DEAD_LETTERS));
+                changes.push(ConfigAlteration::set(COPY_ENABLE, "true"));
             }
             if let Err(error) = admin.alter_configs(&group, &changes, false).await {
                 self.report_stuck(format!(
@@ -72,6 +78,8 @@ impl Harness {
         let unfinished = || {
             ground_truth::with(|it| it.has_intact_groups().then(|| it.groups.unfinished(&tasks)))??
         };
-        self.expect_within(COMPLETION_TIMEOUT, unfinished).await;
+        if self.expect_within(COMPLETION_TIMEOUT, unfinished).await {
+            self.check_dead_letters().await;
+        }
     }
 }

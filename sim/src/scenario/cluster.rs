@@ -19,6 +19,9 @@ pub struct Cluster {
     /// The number of controller-only nodes, named `controller1`, `controller2` and so on.
     #[serde(skip_serializing_if = "is_zero")]
     pub controllers: u32,
+    /// Whether a node with one role lacks keys that only the other role reads.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub separate_files: bool,
     /// The number of racks. Group members also get a rack and fetch from it (KIP-392).
     #[serde(skip_serializing_if = "is_zero")]
     pub racks: u32,
@@ -60,6 +63,27 @@ pub struct Member {
     pub rack: Option<String>,
 }
 
+impl Member {
+    /// Whether the node needs a key in its file. The lists have the prefixes of one role's keys.
+    pub(crate) fn reads(&self, key: &str) -> bool {
+        const OF_BROKERS: [&str; 6] = [
+            "default.replication.factor",
+            "num.partitions",
+            "offsets.",
+            "replica.",
+            "share.coordinator.",
+            "transaction.",
+        ];
+        const OF_CONTROLLERS: [&str; 3] = [
+            "auto.leader.rebalance.",
+            "leader.imbalance.",
+            "unclean.leader.election.",
+        ];
+        let is_in = |prefixes: &[&str]| prefixes.iter().any(|it| key.starts_with(it));
+        (self.is_broker || !is_in(&OF_BROKERS)) && (self.is_controller || !is_in(&OF_CONTROLLERS))
+    }
+}
+
 impl Default for Cluster {
     fn default() -> Self {
         Self {
@@ -67,6 +91,7 @@ impl Default for Cluster {
             voters: None,
             controllers: 0,
             racks: 0,
+            separate_files: false,
             dynamic_quorum: false,
             secured: false,
             release: None,
@@ -95,6 +120,14 @@ fn is_zero(count: &u32) -> bool {
 }
 
 impl Cluster {
+    /// The replication factor that only the brokers' files give to automatically created topics.
+    pub(crate) fn automatic_replicas(&self) -> Option<usize> {
+        let configured = self.config.get("default.replication.factor");
+        let configured = configured.and_then(|it| it.trim().parse().ok());
+        let default = self.brokers.min(3) as usize;
+        self.separate_files.then(|| configured.unwrap_or(default))
+    }
+
     /// The nodes, brokers first. Node ids are positions in this list, starting at 1.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
@@ -173,7 +206,7 @@ impl Cluster {
             (brokers, _) if self.voters.is_some_and(|voters| voters > brokers) => {
                 Err("more voters than brokers; use `controllers` for controller-only nodes")
             }
-            _ if self.levels().is_none() => Err("unknown release; expected one from 3.3 to 4.3"),
+            _ if self.levels().is_none() => Err("unknown release; expected one from 3.3 to 4.4"),
             _ if self.upgraded
                 && (self.members().len() > 1 || self.release.is_some() || self.dynamic_quorum) =>
             {

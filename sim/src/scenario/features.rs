@@ -40,7 +40,14 @@ impl Scenario {
             && random.chance(1, 8);
         self.add_schedule(random);
         self.save_time(random);
-        self.workload.provisioners = random.chance(1, 8).into();
+        // An older release gets the feature at an unknown time.
+        self.workload.dead_letters = self.workload.sharers > 0
+            && self.cluster.release.is_none()
+            && SimRandom::new(seed, "dead letters").chance(1, 2);
+        let files = &mut SimRandom::new(seed, "separate files");
+        self.cluster.separate_files = self.cluster.controllers > 0 && files.chance(1, 2);
+        let creates_topics = self.cluster.separate_files && files.chance(1, 2);
+        self.workload.provisioners = (random.chance(1, 8) || creates_topics).into();
         if self.workload.provisioners > 0 || random.chance(1, 4) {
             self.cluster.config.insert(
                 "offsets.retention.check.interval.ms".to_owned(),

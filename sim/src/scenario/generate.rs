@@ -406,6 +406,7 @@ fn random_workload(random: &mut SimRandom) -> Workload {
         sharers: 0,
         streamers: 0,
         transactional_sharers: false,
+        dead_letters: false,
         inspectors: 0,
         provisioners: 0,
         operators: 0,

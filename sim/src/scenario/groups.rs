@@ -1,9 +1,11 @@
 //! The topic of the consumer, share and streams groups, and their part in generated scenarios.
 
+use ottla_core::share::dead_letters::TOPIC_ENABLE;
+
 use super::{Scenario, Topic, compaction::choose};
 use crate::{
     random::SimRandom,
-    settings::{QUEUE, QUEUE_PARTITIONS},
+    settings::{DEAD_LETTER_PARTITIONS, DEAD_LETTERS, QUEUE, QUEUE_PARTITIONS},
 };
 
 impl Scenario {
@@ -19,6 +21,21 @@ impl Scenario {
                 .into_iter()
                 .chain([("retention.ms".to_owned(), "-1".to_owned())])
                 .collect(),
+        })
+    }
+
+    /// The share group's dead-letter topic. Its batches hold only a few dead letters.
+    pub(crate) fn dead_letter_topic(&self) -> Option<Topic> {
+        let config = [
+            (TOPIC_ENABLE, "true"),
+            ("retention.ms", "-1"),
+            ("max.message.bytes", "1000"),
+        ];
+        (self.workload.sharers > 0 && self.workload.dead_letters).then(|| Topic {
+            name: DEAD_LETTERS.to_owned(),
+            partitions: DEAD_LETTER_PARTITIONS,
+            replicas: None,
+            config: config.map(|(key, value)| (key.into(), value.into())).into(),
         })
     }
 

@@ -257,11 +257,14 @@ impl Review {
                 format!("session.timeout.ms is below {key}, which is {least}"),
             ));
         }
-        if workload.transactional_sharers && workload.sharers == 0 {
-            self.warn(
-                &["workload", "transactional_sharers"],
-                "transactional_sharers has no effect without sharers",
-            );
+        for (key, is_set) in [
+            ("transactional_sharers", workload.transactional_sharers),
+            ("dead_letters", workload.dead_letters),
+        ] {
+            if is_set && workload.sharers == 0 {
+                let text = format!("{key} has no effect without sharers");
+                self.warn(&["workload", key], text);
+            }
         }
         if workload.deletes_records && workload.admins == 0 {
             self.warn(
@@ -309,12 +312,18 @@ impl Review {
             ("sharers", workload.sharers, SHARE_VERSION),
             ("streamers", workload.streamers, STREAMS_VERSION),
         ] {
-            if count > 0 && workload.operators == 0 && !levels.iter().any(|it| it == (feature, 1)) {
+            let is_enabled = levels.iter().any(|it| it.0 == feature && it.1 > 0);
+            if count > 0 && workload.operators == 0 && !is_enabled {
                 let text = format!(
                     "{key} need {feature}, which this release gets only after the faults; add operators"
                 );
                 self.warn(&["workload", key], text);
             }
+        }
+        if workload.dead_letters && !levels.iter().any(|it| it == (SHARE_VERSION, 2)) {
+            let text = "dead_letters needs share.version 2 from the start; remove cluster.release";
+            let remark = Remark::new(&["workload", "dead_letters"], text);
+            self.errors.push(remark);
         }
     }
 

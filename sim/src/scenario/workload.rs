@@ -86,6 +86,9 @@ pub struct Workload {
     /// Whether the sharers produce in transactions, and their group reads only committed records.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub transactional_sharers: bool,
+    /// Whether the sharers' group has a dead-letter topic.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dead_letters: bool,
     /// The number of clients that check every kind of ListOffsets on every topic, and describe
     /// groups and transactions.
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -176,6 +179,7 @@ impl Workload {
             sharers: 0,
             streamers: 0,
             transactional_sharers: false,
+            dead_letters: false,
             inspectors: 0,
             provisioners: 0,
             operators: 0,

@@ -135,7 +135,7 @@ def a_new_cluster_has_the_features_that_kafkas_tool_gives_it():
                 "process.roles=broker,controller\nnode.id=1\nlisteners=PLAINTEXT://127.0.0.1:1,CONTROLLER://127.0.0.1:2\n"
                 f"controller.listener.names=CONTROLLER\ncontroller.quorum.voters=1@127.0.0.1:2\nlog.dirs={folder / 'data'}\n")
             tool("format", "-t", CLUSTER, "-c", properties, *words)
-            made.append(folder / "data/bootstrap.checkpoint")
+            made.append(max(folder.rglob("*.checkpoint"), key=lambda file: file.stat().st_size))
     told = kafka("dump-log", "--cluster-metadata-decoder", "--files", ",".join(map(str, made)))
     levels = [re.findall(r'"name":"([^"]+)","featureLevel":(\d+)', file) for file in told.split("Dumping ")[1:]]
     assert len(levels) == len(made) and all(levels), told

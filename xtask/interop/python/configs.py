@@ -55,12 +55,12 @@ class Case(NamedTuple):
 Outcomes = dict[Case, object]
 
 # Dynamic in Kafka, read-only in Ottla.
-READ_ONLY = {"config.providers", "cordoned.log.dirs", "listener.security.protocol.map", "listeners", "metric.reporters", "principal.builder.class"}
+READ_ONLY = {"config.providers", "listener.security.protocol.map", "listeners", "metric.reporters", "principal.builder.class"}
 
 # Spellings that Kafka rejects. Ottla accepts them, and stores the spelling on the right.
 RESPELLED = {
     "GZIP": "gzip", "Producer": "producer", "logappendtime": "LogAppendTime", "REQUIRED": "required", "EARLIEST": "earliest",
-    "+0:1": "0:1", "inf": "Infinity", "[::1]:9": "::1:9", ",127.0.0.1:9": "127.0.0.1:9",
+    "+0:1": "0:1", "inf": "Infinity", "[::1]:9": "::1:9", ",127.0.0.1:9": "127.0.0.1:9", "a,a": "a", "delete,delete": "delete",
 }
 
 
@@ -87,6 +87,7 @@ DELIBERATE: dict[str, Callable[[Case, object, object], bool]] = {
     "Ottla accepts more spellings, and stores Kafka's": is_respelled,
     "Ottla syncs every write by default": is_flush_default,
     "Ottla reads some keys only at startup": lambda case, _, ottlas: case.key in READ_ONLY and ottlas == 42,
+    "Ottla does not assign tasks by client tags": lambda case, _, ottlas: case.key == "streams.rack.aware.assignment.tags" and ottlas == 40,
     "Ottla cannot check the name of a Java class": lambda case, _, ottlas: case.key == "ssl.engine.factory.class" and ottlas == 0,
     "Ottla rejects values that Kafka accepts and then fails to apply": lambda case, _, ottlas: not is_accepted(ottlas) and (
         case.value == "99999999999:1" or (case.key == "log.flush.interval.ms" and case.value.startswith("-"))),

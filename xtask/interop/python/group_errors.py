@@ -223,6 +223,11 @@ def streams_group_reports_what_it_waits_for(broker):
     heartbeat("internal source", "s5", {"SourceTopics": ["__consumer_offsets"]})
     heartbeat("expression", "s5", {"SourceTopicRegex": ["a.*"]})
     heartbeat("static", "s5", {}, InstanceId="i")
+    heartbeat("instance in use", "s5", {}, InstanceId="i", MemberId="b")
+    heartbeat("fenced instance", "s5", {}, InstanceId="i", MemberId="b", MemberEpoch=2, Topology=None)
+    heartbeat("static leaves", "s5", {}, InstanceId="i", MemberEpoch=-2, Topology=None)
+    heartbeat("static returns", "s5", {}, InstanceId="i", MemberId="b")
+    heartbeat("task offsets", "s6", {}, TaskOffsets=[{"SubtopologyId": "0", "Partition": 0, "Offset": 5}], TaskEndOffsets=[])
     heartbeat("no topology", "s5", {}, Topology=None)
     heartbeat("another type", "static", {})
 

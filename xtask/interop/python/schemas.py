@@ -118,7 +118,7 @@ def from_table(text):
         if "tag" in about:
             about["tag"] = int(about["tag"])
             about["tagged"] = words[2]
-        made = field(words[0], words[1], about, valid, flexible, [])
+        made = field(about.get("kafka", words[0]), words[1], about, valid, flexible, [])
         del stack[depth - 1 :]
         (stack[-1]["fields"] if stack else target).append(made)
         stack.append(made)

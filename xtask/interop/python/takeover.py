@@ -108,6 +108,15 @@ def one_goes_back_and_comes_again_after_a_kill():
     within(is_moving)
 
 
+def every_node_goes_back_to_kafka_and_comes_again():
+    for start in (Node.start_kafka, Node.start_ottla):
+        for node in NODE.values():
+            node.end()
+            start(node)
+            settled()
+            within(is_moving)
+
+
 def the_voters_move_from_the_files_into_the_log_and_come_and_go():
     server = ["--bootstrap-server", BOOTSTRAP]
     expect("kraft.version was upgraded to 1", kafka("features", *server, "upgrade", "--feature", "kraft.version=1"))
@@ -130,6 +139,7 @@ def every_record_is_there_once_and_in_its_order():
 
 CHECKS = [
     kafka_runs_and_is_written_to, each_node_becomes_ottla_on_its_files, one_goes_back_and_comes_again_after_a_kill,
+    every_node_goes_back_to_kafka_and_comes_again,
     the_voters_move_from_the_files_into_the_log_and_come_and_go, every_record_is_there_once_and_in_its_order,
 ]
 

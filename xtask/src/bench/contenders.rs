@@ -46,7 +46,7 @@ impl Contender {
         match self {
             Self::Ottla => "Ottla",
             Self::Before => "Ottla before",
-            Self::Kafka => "Apache Kafka 4.3.0",
+            Self::Kafka => "Apache Kafka 4.4.0",
             Self::SyncingKafka => "Kafka that syncs",
             Self::Klite => "klite",
             Self::Spark => "Apache Spark 4.1.1",

@@ -62,7 +62,9 @@ pub(super) fn check(
         }
         true => {
             check_local_limit(layers, after, ("local.retention.bytes", "retention.bytes"))?;
-            return check_local_limit(layers, after, ("local.retention.ms", "retention.ms"));
+            check_local_limit(layers, after, ("local.retention.ms", "retention.ms"))?;
+            check_copy_lag(layers, after, "bytes")?;
+            return check_copy_lag(layers, after, "ms");
         }
     };
     Err(problem.into())
@@ -123,6 +125,26 @@ fn check_local_limit(
     ))
 }
 
+fn check_copy_lag(layers: &Layers<'_>, values: &Entries, unit: &str) -> Result<(), String> {
+    let number = |key: &str| match layers.topic_value(key, values) {
+        Some(Value::Integer(number)) => number,
+        _ => -1,
+    };
+    let [key, local, total] =
+        ["remote.copy.lag", "local.retention", "retention"].map(|it| format!("{it}.{unit}"));
+    let retention = match number(&local) {
+        -2 => number(&total),
+        local => local,
+    };
+    let lag = number(&key);
+    match crate::config::rules::exceeds_retention(lag, (&local, retention)) {
+        Some(why) => Err(format!(
+            "Invalid value {lag} for configuration {key}: {why}"
+        )),
+        None => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -151,6 +173,15 @@ mod tests {
             ("local.retention.ms=1 local.retention.bytes=0", ""),
             ("retention.ms=-1 local.retention.ms=-1 cleanup.policy=", ""),
             ("remote.log.copy.disable=true", ""),
+            ("remote.copy.lag.ms=5 local.retention.ms=5", ""),
+            (
+                "remote.copy.lag.ms=6 local.retention.ms=5",
+                "effective value: 5",
+            ),
+            (
+                "remote.copy.lag.bytes=6 retention.bytes=5",
+                "local.retention.bytes",
+            ),
             (
                 "remote.storage.enable=false remote.log.delete.on.disable=true",
                 "",

@@ -131,7 +131,7 @@ fn incremental_alter_applies_valid_changes_and_reports_invalid_ones() {
             "1",
             ("node.id", set, Some("2")),
             ErrorCode::InvalidRequest,
-            "Cannot update these configs dynamically: Set(node.id)",
+            "Cannot update these configs dynamically: [node.id]",
         ),
         (
             4,

@@ -93,3 +93,26 @@ fn feature_upgrade_requires_support_from_every_voter() {
     // A controller that was removed from the quorum does not block the upgrade.
     assert_eq!(&*upgrade(&mut fixture, &[1]), "");
 }
+
+#[test]
+fn only_another_registered_controller_can_be_unregistered() {
+    let unregister = |fixture: &mut Fixture, controller_id| {
+        let outcome = fixture.call(Request::UnregisterController { controller_id });
+        outcome.err().map(|error| error.code)
+    };
+    let mut fixture = leading_at(features::UNREGISTRATION_METADATA_VERSION_MIN);
+    register(&mut fixture, 1, 33).unwrap();
+    assert_eq!(unregister(&mut fixture, 1), Some(ErrorCode::InvalidRequest));
+    assert_eq!(unregister(&mut fixture, 2), None);
+    assert_eq!(fixture.controller.image().controllers().count(), 0);
+    assert_eq!(
+        unregister(&mut fixture, 2),
+        Some(ErrorCode::BrokerIdNotRegistered)
+    );
+    let mut fixture = leading_at(features::UNREGISTRATION_METADATA_VERSION_MIN - 1);
+    register(&mut fixture, 1, 33).unwrap();
+    assert_eq!(
+        unregister(&mut fixture, 2),
+        Some(ErrorCode::UnsupportedVersion)
+    );
+}

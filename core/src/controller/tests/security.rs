@@ -263,3 +263,29 @@ fn token_is_renewed_by_its_owner_within_its_lifetime() {
         Err(ErrorCode::DelegationTokenExpired)
     );
 }
+
+#[test]
+fn network_needs_its_metadata_version_and_a_valid_notation() {
+    let hosts = [
+        "10.0.0.0/8",
+        "::/0",
+        "10.0.0.0/33",
+        "host/8",
+        "::ffff:10.0.0.0/104",
+        "",
+    ];
+    let request = create_acls(&hosts.map(|host| AclCreation {
+        host: host.into(),
+        ..acl("a", 3)
+    }));
+    let mut fixture = super::controllers::leading_at(features::CIDR_METADATA_VERSION_MIN);
+    assert_eq!(
+        fixture.codes(request.clone()),
+        [0, 0, INVALID, INVALID, INVALID, INVALID]
+    );
+    let mut fixture = super::controllers::leading_at(features::CIDR_METADATA_VERSION_MIN - 1);
+    assert_eq!(
+        fixture.codes(request)[0],
+        ErrorCode::UnsupportedVersion as i16
+    );
+}

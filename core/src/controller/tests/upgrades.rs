@@ -7,7 +7,7 @@ use ottla_wire::messages::{
 use super::{controllers::leading_at, *};
 
 /// An upgrade of all features to 4.3, with dependent features before their dependencies.
-fn release_4_3(quorum_level: i16) -> Request {
+fn latest_release(quorum_level: i16) -> Request {
     let finalized = features::FINALIZED.iter().rev();
     upgrade(finalized.chain([&features::KRAFT]), quorum_level)
 }
@@ -41,16 +41,16 @@ fn error_message(response: Result<Response, RequestError>) -> String {
 }
 
 #[test]
-fn cluster_upgrades_from_3_9_to_4_3_in_one_request() {
+fn cluster_upgrades_from_3_9_to_the_latest_release_in_one_request() {
     let mut fixture = leading_at(21);
-    assert_eq!(error_message(fixture.call(release_4_3(1))), "");
+    assert_eq!(error_message(fixture.call(latest_release(1))), "");
     for feature in &features::FINALIZED {
         let level = fixture.published.feature(feature.name);
         assert_eq!(level, feature.default_level, "{}", feature.name);
     }
     // Repeating the upgrade writes nothing.
     let written = fixture.log.len();
-    assert_eq!(error_message(fixture.call(release_4_3(1))), "");
+    assert_eq!(error_message(fixture.call(latest_release(1))), "");
     assert_eq!(fixture.log.len(), written);
 }
 
@@ -59,8 +59,8 @@ fn kraft_version_upgrade_requires_a_supporting_metadata_version() {
     let mut fixture = leading_at(20);
     let error = error_message(fixture.call(upgrade([&features::KRAFT].into_iter(), 0)));
     assert!(error.contains("metadata.version"), "{error}");
-    assert_eq!(error_message(fixture.call(release_4_3(0))), "");
-    assert_eq!(fixture.published.metadata_version(), 30);
+    assert_eq!(error_message(fixture.call(latest_release(0))), "");
+    assert_eq!(fixture.published.metadata_version(), 33);
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn enabling_elr_removes_per_broker_min_isr() {
         let (error, message) = fixture.alter(4, broker, &[(key, 0, Some(value))]);
         assert_eq!(error, 0, "{message}");
     }
-    assert_eq!(error_message(fixture.call(release_4_3(1))), "");
+    assert_eq!(error_message(fixture.call(latest_release(1))), "");
     let value = |resource| fixture.published.config(&resource, key);
     assert_eq!(value(ConfigResource::broker_default()), Some("2"));
     assert_eq!(value(ConfigResource::broker(1)), None);
@@ -82,7 +82,7 @@ fn broker_registered_without_directories_stays_leader_after_assigning_them() {
     let mut fixture = leading_at(16);
     fixture.register();
     assert_eq!(fixture.create(topic("t", 1)).0, 0);
-    assert_eq!(error_message(fixture.call(release_4_3(1))), "");
+    assert_eq!(error_message(fixture.call(latest_release(1))), "");
     let broker = fixture.published.broker(1).unwrap();
     assert!(broker.log_dirs.is_empty());
     let directory = Uuid::from_parts(5, 5);

@@ -131,7 +131,9 @@ impl Reconciler<'_> {
             }
             Request::Join(join) => match group.classic_join(join, context) {
                 Ok(result) => (result.member_id.clone(), Ok(Response::Join(result))),
-                Err(error) => return Some(request.error_response(error)),
+                Err(error) => {
+                    return Some(Response::Join(JoinResult::rejected(Str::default(), error)));
+                }
             },
             Request::Sync(sync) => (
                 sync.member_id.clone(),
@@ -213,8 +215,6 @@ impl ModernGroup {
             .first()
             .cloned()
             .ok_or(GroupError::InconsistentGroupProtocol)?;
-        let subscription: ConsumerProtocolSubscription =
-            decode_embedded(&preferred.metadata).ok_or(GroupError::InconsistentGroupProtocol)?;
         let mut id = request.member_id.detach();
         if id.is_empty() {
             let prefix = request
@@ -226,6 +226,8 @@ impl ModernGroup {
                 return Ok(JoinResult::rejected(id, GroupError::MemberIdRequired));
             }
         }
+        let subscription: ConsumerProtocolSubscription =
+            decode_embedded(&preferred.metadata).ok_or(GroupError::InconsistentGroupProtocol)?;
         let profile = Profile {
             instance_id: request.group_instance_id.as_ref().map(Str::detach),
             rack_id: subscription.rack_id.clone().filter(|it| !it.is_empty()),

@@ -27,6 +27,7 @@ pub(super) fn parse<'a>(
     settings: &Settings,
 ) -> Result<Heartbeat<'a>, Rejection> {
     let heartbeat = Heartbeat {
+        group_id: &request.group_id,
         member_id: &request.member_id,
         epoch: request.member_epoch,
         instance_id: request.instance_id.as_ref(),
@@ -37,7 +38,7 @@ pub(super) fn parse<'a>(
             .as_ref()
             .map(|list| listed_topics!(list)),
     };
-    heartbeat.validate(&request.group_id, GroupType::Consumer)?;
+    heartbeat.validate(GroupType::Consumer)?;
     let (names, regex) = (
         &request.subscribed_topic_names,
         &request.subscribed_topic_regex,

@@ -60,7 +60,7 @@ impl ModernGroup {
                 subscribed_topic_regex: Some(
                     profile.subscription.regex.clone().unwrap_or_default(),
                 ),
-                assignment: named_assignment!(consumer, current.assigned.keys(), context.topics),
+                assignment: named_assignment!(consumer, current.held(), context.topics),
                 target_assignment: named_assignment!(consumer, &member.target, context.topics),
                 member_type: (!member.is_classic()).into(),
                 ..consumer::Member::default()
@@ -119,6 +119,7 @@ impl ModernGroup {
             )| streams::Member {
                 member_id: id.clone(),
                 member_epoch: current.epoch,
+                instance_id: profile.instance_id.clone(),
                 rack_id: profile.rack_id.clone(),
                 client_id: profile.client_id.clone(),
                 client_host: profile.client_host.clone(),

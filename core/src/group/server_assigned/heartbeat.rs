@@ -20,6 +20,7 @@ use crate::{
 
 /// The common fields of a heartbeat. `None` and -1 mean unchanged.
 pub(super) struct Heartbeat<'a> {
+    pub(super) group_id: &'a Str,
     pub(super) member_id: &'a Str,
     pub(super) epoch: i32,
     pub(super) instance_id: Option<&'a Str>,
@@ -30,10 +31,10 @@ pub(super) struct Heartbeat<'a> {
 
 impl Heartbeat<'_> {
     /// Checks what does not depend on the group.
-    pub(super) fn validate(&self, group_id: &Str, kind: GroupType) -> Result<(), Rejection> {
+    pub(super) fn validate(&self, kind: GroupType) -> Result<(), Rejection> {
         let fields = [
             ("MemberId", Some(self.member_id)),
-            ("GroupId", Some(group_id)),
+            ("GroupId", Some(self.group_id)),
             ("InstanceId", self.instance_id),
             ("RackId", self.rack_id),
         ];
@@ -99,8 +100,9 @@ impl ModernGroup {
             None if heartbeat.epoch != JOIN_EPOCH => {
                 reject!(
                     UnknownMemberId,
-                    "Member {} is not a member of the group.",
-                    heartbeat.member_id
+                    "Member {} is not a member of group {}.",
+                    heartbeat.member_id,
+                    heartbeat.group_id
                 )
             }
             None if self.is_full(context.settings) => {
@@ -120,7 +122,7 @@ impl ModernGroup {
                     "The member has sent a heartbeat on a newer connection."
                 )
             }
-            Some((_, member)) => check_epoch(&member.current, heartbeat)?,
+            Some((_, member)) => check_epoch(&member.current, heartbeat, self.kind)?,
         }
         let mut profile = known
             .map(|(_, member)| member.profile.clone())
@@ -296,7 +298,11 @@ impl ModernGroup {
     }
 }
 
-fn check_epoch(current: &Current, heartbeat: &Heartbeat<'_>) -> Result<(), Rejection> {
+fn check_epoch(
+    current: &Current,
+    heartbeat: &Heartbeat<'_>,
+    kind: GroupType,
+) -> Result<(), Rejection> {
     let (sent, known) = (heartbeat.epoch, current.epoch);
     if sent <= JOIN_EPOCH || sent == known {
         return Ok(());
@@ -309,8 +315,10 @@ fn check_epoch(current: &Current, heartbeat: &Heartbeat<'_>) -> Result<(), Rejec
         marks::GROUP_PREVIOUS_EPOCH_ACCEPTED.reach();
         return Ok(());
     }
+    let relation = if sent > known { "greater" } else { "smaller" };
     reject!(
         FencedMemberEpoch,
-        "The member's epoch is {sent}, but the coordinator has {known}. The member must abandon its assignment and rejoin."
+        "The {} group member has a {relation} member epoch ({sent}) than the one known by the group coordinator ({known}). The member must abandon all its partitions and rejoin.",
+        kind.name()
     )
 }

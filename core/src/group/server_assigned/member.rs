@@ -81,6 +81,11 @@ pub(super) struct Current {
 }
 
 impl Current {
+    /// The assigned tasks and those that the member has yet to revoke, in order.
+    pub(super) fn held(&self) -> BTreeSet<&Task> {
+        self.assigned.keys().chain(self.revoking.keys()).collect()
+    }
+
     pub(super) fn holds(&self, task: &Task) -> bool {
         self.assigned.contains_key(task) || self.revoking.contains_key(task)
     }

@@ -61,7 +61,10 @@ impl Group {
                 }
                 () => match upgrade(classic, context.topics) {
                     Some(group) => return Ok(group),
-                    None => "an unsupported custom assignor is in use",
+                    None => {
+                        "an unsupported custom assignor is in use. Please refer to the documentation \
+                         or switch to a default assignor before re-attempting the upgrade"
+                    }
                 },
             },
             _ => reject!(

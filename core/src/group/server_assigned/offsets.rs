@@ -63,7 +63,7 @@ impl ModernGroup {
             return Ok(());
         }
         marks::GROUP_COMMIT_FENCED.reach();
-        Err(if is_transactional {
+        Err(if is_transactional && !request.knows_group_id_not_found {
             GroupError::IllegalGeneration
         } else {
             stale_epoch(member)

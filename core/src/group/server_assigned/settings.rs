@@ -168,6 +168,7 @@ impl GroupOptions {
                     .unwrap_or(OffsetReset::Latest),
                 is_read_committed: is("share.isolation.level", "read_committed"),
                 allows_renewal: !is("share.renew.acknowledge.enable", "false"),
+                has_dead_letter_topic: false,
             },
         }
     }

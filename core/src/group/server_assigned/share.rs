@@ -116,6 +116,7 @@ impl ShareState {
 /// Checks a request, and extracts its common fields.
 pub(super) fn parse(request: &ShareGroupHeartbeatRequest) -> Result<Heartbeat<'_>, Rejection> {
     let heartbeat = Heartbeat {
+        group_id: &request.group_id,
         member_id: &request.member_id,
         epoch: request.member_epoch,
         instance_id: None,
@@ -124,7 +125,7 @@ pub(super) fn parse(request: &ShareGroupHeartbeatRequest) -> Result<Heartbeat<'_
         // A member has nothing to revoke.
         owned: Some(Listed::default()),
     };
-    heartbeat.validate(&request.group_id, GroupType::Share)?;
+    heartbeat.validate(GroupType::Share)?;
     let names = request.subscribed_topic_names.as_deref();
     if heartbeat.epoch == JOIN_EPOCH && names.is_none_or(<[Str]>::is_empty) {
         reject!(
@@ -226,7 +227,8 @@ impl ModernGroup {
             }
             ShareAdmin::Initialized(done) => {
                 self.retry_initialization();
-                if self.share.complete(done) {
+                // A pending assignment will have the new partitions.
+                if self.share.complete(done) && self.assignment_epoch >= self.epoch {
                     self.bump_epoch(Reason::SharePartitionsInitialized.into());
                 }
             }

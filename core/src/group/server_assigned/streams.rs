@@ -100,7 +100,8 @@ impl StreamsState {
     }
 }
 
-/// Checks a request, and extracts its common fields and its topology.
+/// Checks a request, and extracts its common fields and its topology. The assignor does not use
+/// the offsets that a member reports for its tasks.
 pub(super) fn parse(
     request: &StreamsGroupHeartbeatRequest,
 ) -> Result<(Heartbeat<'_>, Option<Topology>), Rejection> {
@@ -109,9 +110,6 @@ pub(super) fn parse(
         &request.standby_tasks,
         &request.warmup_tasks,
     ) {
-        (_, _, Some(warmup)) if !warmup.is_empty() => {
-            reject!(InvalidRequest, "WarmupTasks are not supported yet.")
-        }
         (Some(active), Some(standby), Some(warmup)) => {
             Some(listed_tasks!([active, standby, warmup]))
         }
@@ -121,24 +119,16 @@ pub(super) fn parse(
             "If one task-type is non-null, all must be non-null."
         ),
     };
-    if request.instance_id.is_some() {
-        reject!(InvalidRequest, "Static membership is not yet supported.");
-    }
-    if request.task_offsets.is_some() || request.task_end_offsets.is_some() {
-        reject!(
-            InvalidRequest,
-            "TaskOffsets and TaskEndOffsets are not supported yet."
-        );
-    }
     let heartbeat = Heartbeat {
+        group_id: &request.group_id,
         member_id: &request.member_id,
         epoch: request.member_epoch,
-        instance_id: None,
+        instance_id: request.instance_id.as_ref(),
         rack_id: request.rack_id.as_ref(),
         rebalance_timeout_ms: request.rebalance_timeout_ms,
         owned,
     };
-    heartbeat.validate(&request.group_id, GroupType::Streams)?;
+    heartbeat.validate(GroupType::Streams)?;
     match (&request.topology, heartbeat.epoch == JOIN_EPOCH) {
         (Some(sent), true) => Ok((heartbeat, Some(topology::parse(sent)?))),
         (None, false) => Ok((heartbeat, None)),
@@ -224,9 +214,15 @@ impl ModernGroup {
         response.standby_tasks = tasks(Role::Standby);
         response.warmup_tasks = tasks(Role::Warmup);
         response.status = Some(self.statuses(member));
-        response.endpoint_information_epoch = self.streams.endpoint_epoch;
-        if is_first || request.endpoint_information_epoch != self.streams.endpoint_epoch {
-            response.partitions_by_user_endpoint = Some(self.endpoints());
+        let known = request.endpoint_information_epoch;
+        response.endpoint_information_epoch = known;
+        if is_first || known != self.streams.endpoint_epoch {
+            let endpoints = self.endpoints();
+            // A member at epoch 0 knows no endpoints.
+            if known != 0 || !endpoints.is_empty() {
+                response.endpoint_information_epoch = self.streams.endpoint_epoch;
+                response.partitions_by_user_endpoint = Some(endpoints);
+            }
         }
         Ok(Reply::StreamsHeartbeat(
             response,

@@ -86,9 +86,11 @@ impl GroupShard {
             request.generation_id,
         );
         let Some(group) = self.groups.get(&request.group_id) else {
-            return (generation < 0)
-                .then_some(())
-                .ok_or(GroupError::IllegalGeneration);
+            return match (generation, request.knows_group_id_not_found) {
+                (..0, _) => Ok(()),
+                (_, true) => Err(GroupError::GroupIdNotFound),
+                (_, false) => Err(GroupError::IllegalGeneration),
+            };
         };
         let result = match &group.membership {
             Membership::Classic(group) => {

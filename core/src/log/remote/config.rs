@@ -30,6 +30,7 @@ pub struct RemoteConfig {
     pub local_retention_ms: Option<Duration>,
     /// `local.retention.bytes`. `None` means unlimited.
     pub local_retention_bytes: Option<u64>,
+    pub(crate) copy_lag: CopyLag,
     /// How often tiered storage was disabled. `None` if it was never switched.
     pub(crate) period: Option<i64>,
     /// The partition's uploaded end in the ledger, when its leader or ISR last changed.
@@ -39,6 +40,33 @@ pub struct RemoteConfig {
     pub(crate) is_restored: bool,
     /// Whether this replica is in neither the ISR nor the ELR.
     pub(crate) is_out_of_sync: bool,
+}
+
+/// How long a sealed segment waits for its upload (KIP-1241). The first limit that it reaches ends
+/// the wait, and `None` is never reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CopyLag {
+    /// `remote.copy.lag.ms`: the age of the segment's newest record.
+    ms: Option<u64>,
+    /// `remote.copy.lag.bytes`: the size of the later segments.
+    bytes: Option<u64>,
+}
+
+impl Default for CopyLag {
+    fn default() -> Self {
+        Self {
+            ms: Some(0),
+            bytes: None,
+        }
+    }
+}
+
+impl CopyLag {
+    /// A timestamp in the future has a negative age. It must not keep its segment on the disk.
+    pub(crate) fn has_passed(self, age_ms: i64, bytes_after: impl FnOnce() -> u64) -> bool {
+        let is_old = |ms| u64::try_from(age_ms).ok().is_none_or(|age| age >= ms);
+        self.ms.is_some_and(is_old) || self.bytes.is_some_and(|bytes| bytes_after() >= bytes)
+    }
 }
 
 /// The value of a local retention key that means "as the total retention".
@@ -64,11 +92,21 @@ impl RemoteConfig {
             false if flag("remote.log.delete.on.disable") => RemoteMode::Deleting,
             false => return Self::default(),
         };
+        let ms = limit("local.retention.ms", "retention.ms");
+        let bytes = limit("local.retention.bytes", "retention.bytes");
+        // A broker's default retention can fall after the controller has checked the topic.
+        let lag = |key, retention: Option<u64>| {
+            let lag = u64::try_from(number(key)).ok();
+            lag.into_iter().chain(retention).min()
+        };
         Self {
             mode,
-            local_retention_ms: limit("local.retention.ms", "retention.ms")
-                .map(Duration::from_millis),
-            local_retention_bytes: limit("local.retention.bytes", "retention.bytes"),
+            local_retention_ms: ms.map(Duration::from_millis),
+            local_retention_bytes: bytes,
+            copy_lag: CopyLag {
+                ms: lag("remote.copy.lag.ms", ms),
+                bytes: lag("remote.copy.lag.bytes", bytes),
+            },
             ..Self::default()
         }
     }

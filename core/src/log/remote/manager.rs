@@ -25,6 +25,7 @@ use crate::{
 pub struct LocalLog<'a> {
     pub(crate) log: &'a Log,
     pub(crate) mode: RemoteMode,
+    pub(crate) copy_lag: super::config::CopyLag,
     pub(crate) period: Option<i64>,
     pub(crate) consent: LossConsent,
     pub(crate) high_watermark: i64,
@@ -306,7 +307,7 @@ impl RemoteLogManager {
         if !self.is_provisional && self.sweep.starts(now.monotonic) {
             return Action::List;
         }
-        match self.plan_uploads(manifest, local) {
+        match self.plan_uploads(now, manifest, local) {
             uploads if uploads.is_empty() => Action::Wait,
             uploads => Action::Upload(uploads),
         }
@@ -464,7 +465,7 @@ impl RemoteLogManager {
         Action::Commit(next)
     }
 
-    fn plan_uploads(&mut self, manifest: &Manifest, local: &LocalLog<'_>) -> Vec<Upload> {
+    fn plan_uploads(&mut self, now: Now, manifest: &Manifest, local: &LocalLog<'_>) -> Vec<Upload> {
         let (log, mut uploads, mut bytes) = (local.log, Vec::new(), 0);
         let from = manifest.end().max(log.log_start());
         let first = log.segment_at(from);
@@ -472,6 +473,12 @@ impl RemoteLogManager {
             let is_round_full =
                 uploads.len() == REMOTE_UPLOADS_PER_ROUND || bytes >= REMOTE_UPLOAD_BYTES_PER_ROUND;
             if local.mode != RemoteMode::Copying || next.base > local.stable_end || is_round_full {
+                break;
+            }
+            if !local
+                .copy_lag
+                .has_passed(age_ms(now, segment), || bytes_after(log, segment))
+            {
                 break;
             }
             if segment.base < from {
@@ -499,6 +506,15 @@ impl RemoteLogManager {
         self.uploading = uploads.iter().map(|it| it.epochs.clone()).collect();
         uploads
     }
+}
+
+fn age_ms(now: Now, segment: &Segment) -> i64 {
+    now.wall.0.saturating_sub(segment.largest_timestamp())
+}
+
+fn bytes_after(log: &Log, segment: &Segment) -> u64 {
+    let later = log.segments().filter(|it| it.base > segment.base);
+    later.map(Segment::size).sum()
 }
 
 /// Whether a copy of a cluster may write a manifest that its original may still use: only in order

@@ -118,6 +118,7 @@ struct Leader {
     /// The manifest that it has last seen, which serves as its version.
     version: Option<Bytes>,
     now: Instant,
+    config: crate::log::remote::RemoteConfig,
 }
 
 impl Leader {
@@ -128,6 +129,7 @@ impl Leader {
             manager,
             version: None,
             now: Instant::default(),
+            config: Default::default(),
         }
     }
 
@@ -144,6 +146,7 @@ impl Leader {
         let local = LocalLog {
             log,
             mode: RemoteMode::Copying,
+            copy_lag: self.config.copy_lag,
             high_watermark,
             stable_end,
             delete_before: 0,
@@ -267,6 +270,43 @@ fn unclean_leader_replaces_the_remote_records_that_are_not_in_its_history() {
 }
 
 /// KAFKA-20732.
+#[test]
+fn upload_waits_for_the_first_copy_lag_and_never_beyond_the_local_retention() {
+    use crate::config::{Entries, Layers};
+    let mut fixture = Fixture::new(small_config());
+    append(&mut fixture, 0, 20);
+    fixture.now.0 += 1000;
+    let sealed = fixture.log.segments().count() - 1;
+    let later: u64 = fixture.log.segments().skip(1).map(|it| it.size()).sum();
+    let only_first = alloc::format!("remote.copy.lag.ms=-1 remote.copy.lag.bytes={later}");
+    for (keys, uploads) in [
+        ("", sealed),
+        ("remote.copy.lag.ms=1000", sealed),
+        ("remote.copy.lag.ms=1001", 0),
+        ("remote.copy.lag.ms=-1", 0),
+        ("remote.copy.lag.ms=-1 local.retention.ms=1000", sealed),
+        ("remote.copy.lag.ms=5000 retention.ms=1000", sealed),
+        ("remote.copy.lag.ms=1001 remote.copy.lag.bytes=0", sealed),
+        (&only_first, 1),
+    ] {
+        let pairs = keys.split(' ').filter_map(|it| it.split_once('='));
+        let pairs = pairs.chain([("remote.storage.enable", "true")]);
+        let (topic, none) = (
+            pairs.map(|(k, v)| (k.into(), v.into())).collect(),
+            &Entries::new(),
+        );
+        let layers = Layers {
+            broker: none,
+            cluster: none,
+            file: none,
+        };
+        let (mut leader, mut store) = (Leader::new(0), Store::default());
+        leader.config = crate::log::remote::RemoteConfig::of(&layers, &topic, true);
+        leader.run_until_idle(&fixture, &mut store);
+        assert_eq!(store.manifest().segments().len(), uploads, "{keys}");
+    }
+}
+
 #[test]
 fn size_retention_counts_a_segment_in_both_tiers_once() {
     let mut fixture = filled(6);

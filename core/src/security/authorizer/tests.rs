@@ -171,3 +171,39 @@ fn cached_grant_ends_with_the_next_metadata_offset() {
     assert!(!grants.allows(7, Operation::READ, "t", || false));
     assert!(!grants.allows(8, Operation::WRITE, "t", || false));
 }
+
+#[test]
+fn network_allows_and_denies_every_address_in_it() {
+    let authorizer = Authorizer::new("", false).unwrap();
+    for (host, address, matches) in [
+        ("10.0.0.0/24", "10.0.0.0", true),
+        ("10.0.0.9/24", "10.0.0.255", true),
+        ("010.000.0.0/24", "::ffff:10.0.0.1", true),
+        ("10.0.0.0/24", "10.0.1.0", false),
+        ("0.0.0.0/0", "::1", false),
+        ("2001:db8::/32", "2001:db8:1::1", true),
+        ("2001:db8::/32", "2001:db9::1", false),
+        ("10.0.0.0/33", "10.0.0.0", false),
+    ] {
+        let caller = Caller::new(Principal::user("ann"), address.parse().unwrap());
+        let anywhere = write(Permission::ALLOW, PatternType::LITERAL, "t");
+        let from = |permission| Acl {
+            host: host.into(),
+            permission,
+            ..anywhere.clone()
+        };
+        let allows = |acls: &[Acl]| {
+            let (acls, topic) = (index(acls, acls.len()), (ResourceType::TOPIC, "t"));
+            authorizer
+                .authorize(&acls, &caller, Operation::WRITE, topic)
+                .is_allowed()
+        };
+        assert_eq!(
+            allows(&[from(Permission::ALLOW)]),
+            matches,
+            "{host} {address}"
+        );
+        let denied = [from(Permission::DENY), anywhere.clone()];
+        assert_eq!(allows(&denied), !matches, "{host} {address}");
+    }
+}

@@ -31,6 +31,8 @@ pub struct JwtPolicy {
     pub issuer: Option<String>,
     /// `sasl.oauthbearer.expected.audience`. If it is empty, a token must name no audience.
     pub audiences: Vec<String>,
+    /// `sasl.oauthbearer.allow.unverified.audience`. It applies only without `audiences`.
+    pub allows_any_audience: bool,
     /// `sasl.oauthbearer.clock.skew.seconds`.
     pub clock_skew: Duration,
 }
@@ -55,7 +57,7 @@ impl JwtPolicy {
             return Err("the token's issuer is not sasl.oauthbearer.expected.issuer");
         }
         let has_audience = match self.audiences.is_empty() {
-            true => claims.audiences.is_empty(),
+            true => self.allows_any_audience || claims.audiences.is_empty(),
             false => claims
                 .audiences
                 .iter()

@@ -85,6 +85,7 @@ fn authenticator(max_reauth: Option<Duration>) -> Authenticator {
         jwt: JwtPolicy {
             issuer: Some("idp".into()),
             audiences: vec!["kafka".into()],
+            allows_any_audience: true,
             clock_skew: Duration::from_secs(1),
         },
         kerberos: Some((KerberosRules::parse("DEFAULT").unwrap(), "HOME".into())),

@@ -1,7 +1,7 @@
 //! Invariants of a [`SharePartition`]. Its leader asserts them after every change when debug
 //! assertions are on, in one pass over the runs of the window.
 
-use super::SharePartition;
+use super::{RecordState, SharePartition};
 
 impl SharePartition {
     pub(in crate::share) fn assert_invariants(&self) {
@@ -14,8 +14,9 @@ impl SharePartition {
                 "the first record is not final",
             );
             check(
-                it.lock.is_none() || !it.state.is_final() && self.next_expiry.is_some(),
-                "an acquired record is not final, and its lock expires",
+                it.lock.is_none()
+                    || it.state == RecordState::Available && self.next_expiry.is_some(),
+                "an acquired record is not ended, and its lock expires",
             );
             next = range.end;
         }

@@ -11,14 +11,17 @@ pub trait Message: Struct {
     const NAME: &'static str = Self::STRUCT_NAME;
     /// The lowest version that can be encoded and decoded.
     const MIN_VERSION: i16;
-    /// The highest version that can be encoded and decoded.
+    /// The highest version that the struct's fields describe completely.
     const MAX_VERSION: i16;
+    /// The highest version that can be encoded and decoded. The fields of the versions above
+    /// [`Self::MAX_VERSION`] are methods.
+    const LATEST_VERSION: i16 = Self::MAX_VERSION;
     /// The first flexible version (KIP-482), or `i16::MAX` if no version is flexible.
     const FLEXIBLE_FROM: i16;
 
     /// Decodes one message, and leaves any following bytes unread.
     fn decode(d: &mut Decoder, version: i16) -> Result<Self, DecodeError> {
-        let (min, max) = (Self::MIN_VERSION, Self::MAX_VERSION);
+        let (min, max) = (Self::MIN_VERSION, Self::LATEST_VERSION);
         if !(min..=max).contains(&version) {
             return Err(DecodeError::UnsupportedVersion {
                 message: Self::NAME,
@@ -33,7 +36,7 @@ pub trait Message: Struct {
     /// Appends the message to `e`. Fails if `version` is unsupported or cannot represent the
     /// message.
     fn encode(&self, e: &mut Encoder, version: i16) -> Result<(), EncodeError> {
-        let (min, max) = (Self::MIN_VERSION, Self::MAX_VERSION);
+        let (min, max) = (Self::MIN_VERSION, Self::LATEST_VERSION);
         if !(min..=max).contains(&version) {
             return Err(EncodeError::UnsupportedVersion {
                 message: Self::NAME,
@@ -70,6 +73,10 @@ pub trait Message: Struct {
 pub trait ApiRequest: Message {
     /// The request's API key.
     const KEY: ApiKey;
+    /// The key in the request's header. It differs from [`Self::KEY`] only in the broker's own
+    /// types for an [`AddedApi`](crate::messages::AddedApi).
+    #[doc(hidden)]
+    const CODE: i16 = Self::KEY.code();
     /// The matching response type.
     type Response: ApiResponse;
 }

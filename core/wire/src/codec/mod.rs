@@ -5,6 +5,7 @@
 //! means null, and every struct ends with tagged fields. Only this module implements the flexible
 //! and non-flexible forms of each primitive.
 
+pub(crate) mod added;
 mod array;
 mod decoder;
 mod encoder;
@@ -25,7 +26,7 @@ pub(crate) mod prelude {
     pub(crate) use super::encoder::lacks;
     pub(crate) use super::{
         ApiRequest, ApiResponse, DecodeError, Decoder, EncodeError, Encoder, Message,
-        RawTaggedField, Struct,
+        RawTaggedField, Struct, added,
     };
     pub(crate) use crate::messages::ApiKey;
     pub(crate) use crate::{Str, Uuid};

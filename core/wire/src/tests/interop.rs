@@ -24,7 +24,7 @@ const PACKAGES: &str = "org.apache.kafka.common.message,org.apache.kafka.common.
     org.apache.kafka.storage.internals.log.generated,org.apache.kafka.raft.generated";
 
 fn vectors<M: Message + Arbitrary + Default>(out: &mut String) {
-    for version in M::MIN_VERSION..=M::MAX_VERSION {
+    for version in M::MIN_VERSION..=M::LATEST_VERSION {
         line(out, &M::default(), version, "default");
         for seed in 0..CASES {
             let bytes = noise(

@@ -126,9 +126,9 @@ fn value_that_a_version_cannot_represent_is_rejected() {
     );
     let unknown = EncodeError::UnsupportedVersion {
         message: "ApiVersionsRequest",
-        version: 5,
+        version: 6,
         min: 0,
-        max: 4,
+        max: 5,
     };
-    assert_eq!(named.to_bytes(5), Err(unknown));
+    assert_eq!(named.to_bytes(6), Err(unknown));
 }

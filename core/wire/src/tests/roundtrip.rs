@@ -24,7 +24,7 @@ fn check<M: Message + Arbitrary + PartialEq + core::fmt::Debug>() {
             proptest::test_runner::RngAlgorithm::ChaCha,
         ),
     );
-    for version in M::MIN_VERSION..=M::MAX_VERSION {
+    for version in M::MIN_VERSION..=M::LATEST_VERSION {
         let bytes = proptest::collection::vec(any::<u8>(), 0..400);
         let outcome = runner.run(&bytes, |bytes| round_trip::<M>(&bytes, version));
         if let Err(error) = outcome {
@@ -65,8 +65,8 @@ fn round_trip<M: Message + Arbitrary + PartialEq + core::fmt::Debug>(
 /// field would be lost, or produce bytes that round-trip.
 fn check_older_versions<M: Message + Arbitrary + PartialEq + core::fmt::Debug>() {
     for seed in 0..200 {
-        let message = M::arbitrary(&mut Gen(&super::noise(seed, 300)), M::MAX_VERSION);
-        for version in M::MIN_VERSION..M::MAX_VERSION {
+        let message = M::arbitrary(&mut Gen(&super::noise(seed, 300)), M::LATEST_VERSION);
+        for version in M::MIN_VERSION..M::LATEST_VERSION {
             match message.to_bytes(version) {
                 Ok(bytes) => {
                     let decoded = M::decode_exact(bytes.clone(), version).unwrap();

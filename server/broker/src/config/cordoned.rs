@@ -2,11 +2,9 @@
 
 use std::path::PathBuf;
 
-use ottla_core::config::Reason;
+use ottla_core::config::{Reason, rules::CORDONED_LOG_DIRS as KEY};
 
 use super::{BrokerConfig, ConfigError, StaticValues};
-
-const KEY: &str = "cordoned.log.dirs";
 
 /// Cordons every log directory.
 const ALL: &str = "*";

@@ -28,26 +28,33 @@ fn apis() -> String {
     let mut text =
         "## APIs\n| API | key | versions | listeners |\n| --- | --- | --- | --- |\n".to_owned();
     let mut missing = Vec::new();
-    for api in ApiKey::ALL {
+    // Kafka 4 has removed the APIs that no listener serves.
+    let released = ApiKey::ALL.iter();
+    let released = released.filter(|api| api.on_broker() || api.on_controller());
+    let added = ottla_wire::messages::AddedApi::ALL.iter();
+    let added = added.map(|api| (format!("{api:?}"), *api as i16));
+    for (api, key) in released
+        .map(|api| (api.to_string(), api.code()))
+        .chain(added)
+    {
         let find = |is_for_controllers| {
             let mut all = advertised(is_for_controllers).into_iter();
-            all.find(|entry| entry.api_key == api.code())
+            all.find(|entry| entry.api_key == key)
         };
         let (entry, listeners) = match (find(false), find(true)) {
             (Some(entry), Some(_)) => (entry, "broker, controller"),
             (Some(entry), None) => (entry, "broker"),
             (None, Some(entry)) => (entry, "controller"),
             (None, None) => {
-                // Kafka 4 has removed the APIs that no listener serves.
-                missing.extend((api.on_broker() || api.on_controller()).then(|| api.to_string()));
+                missing.push(api);
                 continue;
             }
         };
-        let (key, min, max) = (entry.api_key, entry.min_version, entry.max_version);
+        let (min, max) = (entry.min_version, entry.max_version);
         writeln!(text, "| {api} | {key} | {min}-{max} | {listeners} |").unwrap();
     }
     assert_eq!(missing, [""; 0], "the page says that no API is missing");
-    text + "\nThese are all APIs of Kafka 4.3.\n"
+    text + "\nThese are all APIs of Kafka 4.4.\n"
 }
 
 fn topic_keys() -> String {

@@ -80,6 +80,7 @@ fn redact_reason(reason: &Reason) -> String {
     match reason {
         Reason::NotA(_)
         | Reason::Below(_)
+        | Reason::Above(_)
         | Reason::NoLimit(_)
         | Reason::Outside(..)
         | Reason::NotAFraction

@@ -24,7 +24,7 @@ const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
 pub(super) const AUTHORIZER_KEYS: [&str; 2] = [ALLOW_EVERYONE, SUPER_USERS];
 
 /// The keys that SASL listeners read.
-pub(super) const SASL_KEYS: [&str; 23] = [
+pub(super) const SASL_KEYS: [&str; 25] = [
     "connection.failed.authentication.delay.ms",
     "connections.max.reauth.ms",
     "sasl.enabled.mechanisms",
@@ -34,6 +34,8 @@ pub(super) const SASL_KEYS: [&str; 23] = [
     "sasl.login.callback.handler.class",
     "sasl.mechanism.controller.protocol",
     "sasl.mechanism.inter.broker.protocol",
+    "sasl.oauthbearer.allow.unverified.audience",
+    "sasl.oauthbearer.allow.unverified.issuer",
     "sasl.oauthbearer.client.credentials.client.id",
     "sasl.oauthbearer.client.credentials.client.secret",
     "sasl.oauthbearer.clock.skew.seconds",

@@ -1,5 +1,5 @@
 //! ApiVersions (18): the supported API versions and the cluster's features (KIP-35, KIP-511,
-//! KIP-584).
+//! KIP-584). It also tells a client that it has reached another node than it meant to (KIP-1242).
 
 use std::sync::Arc;
 
@@ -29,10 +29,10 @@ pub async fn handle<I: Io>(
         if !is_valid_software_field(&request.client_software_name)
             || !is_valid_software_field(&request.client_software_version)
         {
-            return ApiVersionsResponse {
-                error_code: ErrorCode::InvalidRequest as i16,
-                ..Default::default()
-            };
+            return failed(ErrorCode::InvalidRequest);
+        }
+        if let Err(error) = check_destination(broker, context, &request) {
+            return failed(error);
         }
         // The first request of a connection sets the value; later ones do not change it.
         let _ = context.connection.client_software.set(ClientSoftware {
@@ -79,6 +79,31 @@ pub async fn handle<I: Io>(
             })
             .collect(),
         ..Default::default()
+    }
+}
+
+fn failed(error: ErrorCode) -> ApiVersionsResponse {
+    ApiVersionsResponse {
+        error_code: error as i16,
+        ..Default::default()
+    }
+}
+
+/// A client names both the cluster and the node, or neither. Only brokers compare them.
+fn check_destination<I: Io>(
+    broker: &Broker<I>,
+    context: &RequestContext,
+    request: &ApiVersionsRequest,
+) -> Result<(), ErrorCode> {
+    let cache = &broker.metadata.cache;
+    match (request.cluster_id(), request.node_id()) {
+        (None, -1) => Ok(()),
+        (None, _) | (_, -1) => Err(ErrorCode::InvalidRequest),
+        _ if context.connection.is_for_controllers => Ok(()),
+        (Some(cluster), node) if cluster == *cache.cluster_id() && node == cache.node_id() => {
+            Ok(())
+        }
+        _ => Err(ErrorCode::RebootstrapRequired),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The rules in the API table's `auth` column. They are those of Kafka 4.3.
+//! The rules in the API table's `auth` column. They are those of Kafka 4.4.
 //!
 //! A rule runs before the handler, and removes from the request what the caller may not do.
 

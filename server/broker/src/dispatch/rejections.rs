@@ -17,6 +17,7 @@ use ottla_core::{
 use ottla_wire::{ErrorCode, messages::*};
 
 use super::limited::{Limit, Limited, Rejection};
+use crate::handlers::txn_offset_commit;
 
 /// A struct with the given fields, and defaults for the others.
 macro_rules! with {
@@ -189,6 +190,10 @@ per_entry! {
     }
     DeleteGroupsRequest.groups_names => results:
     |group, rejection| delete_groups_response::DeletableGroupResult {
+        unknown_tagged_fields: delete_groups_response::DeletableGroupResult::default()
+            .with_error_message(rejection.message(3))
+            .unwrap_or_default()
+            .unknown_tagged_fields,
         group_id: group,
         error_code: rejection.code,
     }
@@ -259,6 +264,7 @@ per_entry! {
     }
     TxnOffsetCommitRequest.topics => topics; distinct commits:
     |topic, rejection| txn_offset_commit_response::TxnOffsetCommitResponseTopic {
+        unknown_tagged_fields: txn_offset_commit::response_topic(&topic).unknown_tagged_fields,
         name: topic.name,
         partitions: each(topic.partitions, |partition| {
             with!(txn_offset_commit_response::TxnOffsetCommitResponsePartition {
@@ -478,7 +484,7 @@ fn commits(request: &TxnOffsetCommitRequest) -> impl Iterator<Item = impl Ord> {
         topic
             .partitions
             .iter()
-            .map(|it| (it.partition_index, &topic.name))
+            .map(|it| (it.partition_index, &topic.name, topic.topic_id()))
     })
 }
 

@@ -1,4 +1,4 @@
-//! The API table: the only list of the supported APIs. Versions are those of Apache Kafka 4.3.0.
+//! The API table: the supported APIs that have an `ApiKey`. Versions are those of Kafka 4.4.0.
 //!
 //! A row has the API, its request type, its advertised versions and its handler, and then:
 //!
@@ -196,7 +196,7 @@ apis! {
         auth InHandler, quota Time, route local;
     SaslHandshake: SaslHandshakeRequest, 0..=1, sasl::handshake,
         auth Open, quota Exempt, route local;
-    ApiVersions: ApiVersionsRequest, 0..=4, api_versions::handle,
+    ApiVersions: ApiVersionsRequest, 0..=5, api_versions::handle,
         auth Open, quota Time, route local;
     CreateTopics: CreateTopicsRequest, 2..=7, create_topics::handle,
         auth ClusterOr(CREATE, Each(CREATE, TOPIC)), quota Mutations, route controller(always);
@@ -220,7 +220,7 @@ apis! {
     WriteTxnMarkers: WriteTxnMarkersRequest, 1..=2, write_txn_markers::handle,
         auth ClusterOr(ALTER, Cluster(CLUSTER_ACTION)), quota Exempt, route local,
         stale_if write_txn_markers::is_stale;
-    TxnOffsetCommit: TxnOffsetCommitRequest, 0..=5, txn_offset_commit::handle,
+    TxnOffsetCommit: TxnOffsetCommitRequest, 0..=6, txn_offset_commit::handle,
         auth Transaction(Group(READ)), quota Time, route local,
         stale_if txn_offset_commit::is_stale;
     DescribeAcls: DescribeAclsRequest, 1..=3, describe_acls::handle,
@@ -249,7 +249,7 @@ apis! {
         auth InHandler, quota Time, route controller(if_tokens_are_allowed);
     DescribeDelegationToken: DescribeDelegationTokenRequest, 1..=3, delegation_tokens::describe,
         auth InHandler, quota Time, route local;
-    DeleteGroups: DeleteGroupsRequest, 0..=2, delete_groups::handle,
+    DeleteGroups: DeleteGroupsRequest, 0..=3, delete_groups::handle,
         auth Each(DELETE, GROUP), quota Time, route local;
     ElectLeaders: ElectLeadersRequest, 0..=2, elect_leaders::handle,
         auth Cluster(ALTER), quota Time, route controller(always);
@@ -343,10 +343,10 @@ apis! {
         auth Cluster(CLUSTER_ACTION), quota Exempt, route local;
     ReadShareGroupStateSummary: ReadShareGroupStateSummaryRequest, 0..=1, share_state::summary,
         auth Cluster(CLUSTER_ACTION), quota Exempt, route local;
-    StreamsGroupHeartbeat: StreamsGroupHeartbeatRequest, 0..=0, streams_group_heartbeat::handle,
+    StreamsGroupHeartbeat: StreamsGroupHeartbeatRequest, 0..=1, streams_group_heartbeat::handle,
         auth Group(READ), quota Time, route local,
         stale_if |response| server_assigned::is_late(response.error_code);
-    StreamsGroupDescribe: StreamsGroupDescribeRequest, 0..=0, describe_server_assigned::streams,
+    StreamsGroupDescribe: StreamsGroupDescribeRequest, 0..=1, describe_server_assigned::streams,
         auth Each(DESCRIBE, GROUP), quota Time, route local;
     DescribeShareGroupOffsets: DescribeShareGroupOffsetsRequest, 0..=1, share_offsets::describe,
         auth Each(DESCRIBE, GROUP), quota Time, route local;

@@ -49,6 +49,7 @@ pub(super) fn of_move(error: MoveError) -> ErrorCode {
         MoveError::Offline => ErrorCode::KafkaStorageError,
         MoveError::NotHere => ErrorCode::ReplicaNotAvailable,
         MoveError::NameTooLong => ErrorCode::InvalidTopicException,
+        MoveError::Cordoned => ErrorCode::InvalidReplicaAssignment,
     }
 }
 

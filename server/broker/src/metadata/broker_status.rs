@@ -94,12 +94,6 @@ impl BrokerStatus {
         broker.is_some_and(|it| self.incarnations().is_displaced_by(it.incarnation))
     }
 
-    /// This broker's cordoned log directories; `None` until the metadata version supports them.
-    pub(crate) fn cordoned_log_dirs(&self, image: &MetadataImage) -> Option<Vec<Uuid>> {
-        let is_known = image.supports_cordoned_directories();
-        is_known.then(|| self.registration.cordoned_log_dirs.clone())
-    }
-
     /// Makes this broker register again, because it cannot use some replicated partitions. It leads
     /// no partition until then.
     pub(crate) fn request_reregistration(&self) {

@@ -15,6 +15,7 @@ use ottla_core::{
 };
 use ottla_io::lock;
 use ottla_wire::Str;
+use ottla_wire::messages::create_topics_request::CreatableTopic;
 use tokio::sync::{broadcast, watch};
 
 use super::{MetadataSettings, credentials::LoggedCredentials};
@@ -130,6 +131,32 @@ impl MetadataCache {
     #[must_use]
     pub fn broker_value(&self, name: &str) -> Option<Value> {
         self.with_broker_layers(|_, layers| layers.broker_value(name))
+    }
+
+    /// The value of an integer broker key, unless it is only the key's default.
+    pub(crate) fn configured_number(&self, name: &str) -> Option<i64> {
+        self.with_broker_layers(|_, layers| match layers.broker_value(name) {
+            Some(Value::Integer(number)) if layers.is_set(name) => Some(number),
+            _ => None,
+        })
+    }
+
+    /// Replaces -1, which selects the controller's default, where this broker configures its own.
+    /// Dedicated controllers often lack these keys, and the default is one replica.
+    pub(crate) fn apply_topic_defaults(&self, topics: &mut [CreatableTopic]) {
+        let number = |key| self.configured_number(key);
+        let partitions = number("num.partitions").and_then(|it| i32::try_from(it).ok());
+        // A larger factor must be rejected, and not replaced by the default.
+        let factor =
+            number("default.replication.factor").map(|it| it.try_into().unwrap_or(i16::MAX));
+        for topic in topics {
+            if topic.num_partitions == -1 {
+                topic.num_partitions = partitions.unwrap_or(-1);
+            }
+            if topic.replication_factor == -1 {
+                topic.replication_factor = factor.unwrap_or(-1);
+            }
+        }
     }
 
     /// Whether the effective value of a boolean broker key is true.

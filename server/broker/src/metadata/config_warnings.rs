@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use ottla_core::{
-    config::why_no_effect,
+    config::{Entries, why_no_effect},
     controller::is_internal,
-    metadata::{MetadataDelta, MetadataImage, ResourceType},
+    metadata::{ConfigResource, MetadataDelta, MetadataImage, ResourceType},
 };
 use tracing::warn;
 
@@ -48,6 +48,27 @@ pub(crate) fn warn_of_configs(node_id: i32, image: &MetadataImage, delta: &Metad
         warn!(
             topics = %topics.join(","),
             count, "topic configuration {key} has no effect in this version: {why}"
+        );
+    }
+}
+
+/// Warns if the cluster-wide `min.insync.replicas` lowers the value in this node's `file`. With
+/// ELR, a new cluster takes that value from the file of its first active controller, as in Kafka.
+pub(crate) fn warn_of_lowered_min_isr(
+    file: &Entries,
+    image: &MetadataImage,
+    delta: &MetadataDelta,
+) {
+    const KEY: &str = "min.insync.replicas";
+    let cluster = ConfigResource::broker_default();
+    let number = |entries: &Entries| entries.get(KEY)?.trim().parse::<i32>().ok();
+    if delta.configs.contains(&cluster)
+        && let Some((configured, effective)) = number(file).zip(number(image.configs(&cluster)))
+        && effective < configured
+    {
+        warn!(
+            "{KEY}={configured} in this node's file has no effect, because the cluster-wide value \
+             is {effective}; to raise it, run `ottla config set {KEY}={configured}`"
         );
     }
 }

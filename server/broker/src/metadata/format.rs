@@ -7,6 +7,7 @@ use std::{
     slice,
 };
 
+use bytes::Bytes;
 use ottla_core::{metadata::features::Levels, quorum::ReplicaKey};
 use ottla_io::{Disk, Io};
 use ottla_wire::{
@@ -17,8 +18,8 @@ use ottla_wire::{
 
 use super::MetadataSettings;
 use crate::quorum::{
-    METADATA_PARTITION_DIR, SnapshotContents, SnapshotError, SnapshotId, Voter, quorum_records,
-    voter_entry, write_snapshot,
+    DecodeBatchError, LogRecord, METADATA_PARTITION_DIR, SnapshotContents, SnapshotError,
+    SnapshotId, Voter, decode_batches, quorum_records, voter_entry, write_snapshot,
 };
 
 /// The name of the file that holds a new cluster's first records.
@@ -104,7 +105,36 @@ pub struct FormatSettings {
     pub credentials: Vec<UserScramCredentialRecord>,
 }
 
-/// Formats a metadata directory unless it has a bootstrap file or a log. Returns whether it did.
+/// The snapshot that formatting writes.
+pub(super) fn first_snapshot(directory: &Path) -> PathBuf {
+    let dir = directory.join(METADATA_PARTITION_DIR);
+    dir.join(SnapshotId::EMPTY.file_name())
+}
+
+/// The records of a snapshot, without its control records.
+pub(super) fn metadata_records(snapshot: Bytes) -> Result<Vec<MetadataRecord>, DecodeBatchError> {
+    let mut records = Vec::new();
+    decode_batches(snapshot, |_, record| {
+        if let LogRecord::Metadata(record) = record {
+            records.push(record);
+        }
+        Ok::<_, DecodeBatchError>(())
+    })?;
+    Ok(records)
+}
+
+/// Whether Kafka 4.4 has formatted the directory. A snapshot that cannot be decoded counts too, so
+/// that it is reported and not replaced.
+async fn has_bootstrap_snapshot<D: Disk>(disk: &D, path: &Path) -> io::Result<bool> {
+    match disk.read(path).await {
+        Ok(bytes) => Ok(!metadata_records(bytes).is_ok_and(|it| it.is_empty())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Formats a metadata directory unless it has bootstrap records or a log. Returns whether it did.
+/// Every release of Kafka reads the bootstrap file, so the records go there.
 pub async fn format_if_needed<I: Io>(
     io: &I,
     settings: &FormatSettings,
@@ -116,8 +146,12 @@ pub async fn format_if_needed<I: Io>(
         let path = path.to_owned();
         move |source: io::Error| SnapshotError::Io { path, source }
     };
+    let path = first_snapshot(&settings.directory);
     if exists(disk, &bootstrap).await.map_err(fail(&bootstrap))?
         || has_log(disk, &dir).await.map_err(fail(&dir))?
+        || has_bootstrap_snapshot(disk, &path)
+            .await
+            .map_err(fail(&path))?
     {
         return Ok(false);
     }
@@ -133,7 +167,6 @@ pub async fn format_if_needed<I: Io>(
             records: Vec::new(),
             metadata_version: settings.levels.metadata_version(),
         };
-        let path = dir.join(SnapshotId::EMPTY.file_name());
         write_snapshot(disk, &path, &contents, 0, now).await?;
     }
     let users = settings.credentials.iter().cloned();

@@ -18,7 +18,10 @@ use ottla_wire::{
     records::{ControlRecord, batches},
 };
 
-use super::{credentials::LoggedCredentials, format::BOOTSTRAP};
+use super::{
+    credentials::LoggedCredentials,
+    format::{BOOTSTRAP, first_snapshot, metadata_records},
+};
 use crate::{
     quorum::{
         DecodeBatchError, LogRecord, PART_SUFFIX, SnapshotId, decode_batches, list_snapshots,
@@ -168,6 +171,8 @@ fn replay_batches(
             loaded.control(control, snapshot.is_none_or(|id| id > SnapshotId::EMPTY));
             Ok(())
         }
+        // They are the log's first records, which the first active controller appends.
+        LogRecord::Metadata(_) if snapshot == Some(SnapshotId::EMPTY) => Ok(()),
         LogRecord::Metadata(record) => {
             // All records of a snapshot are replayed at its last offset.
             let offset = snapshot.map_or(offset, |id| id.end_offset - 1);
@@ -207,6 +212,13 @@ pub(super) async fn load_snapshot<I: Io>(
             Ok(()) => return Ok((controller, loaded)),
             // An I/O error may be transient, so it does not mean that the snapshot is corrupt.
             Err(error @ LoadError::Io { .. }) => return Err(error),
+            // Neither does a feature level of a newer release.
+            Err(
+                error @ LoadError::Replay {
+                    error: ReplayError::UnsupportedFeature { .. },
+                    ..
+                },
+            ) => return Err(error),
             Err(error) => {
                 tracing::warn!(%error, "skipping a corrupt metadata snapshot");
                 newest_error.get_or_insert(error);
@@ -335,24 +347,26 @@ pub(super) async fn load_log<I: Io>(
     Ok(())
 }
 
-/// The records of the bootstrap file; empty if it does not exist.
+/// A new cluster's first records. Kafka 4.4 formats them into the snapshot at offset 0 (KIP-1170),
+/// and earlier releases into the bootstrap file. Empty if neither has any.
 pub(super) async fn load_bootstrap<I: Io>(
     io: &I,
-    directory: &std::path::Path,
+    directory: &Path,
 ) -> Result<Vec<MetadataRecord>, LoadError> {
-    let path = directory.join(BOOTSTRAP);
+    // `load_snapshot` deals with a damaged snapshot.
+    match read_records(io, first_snapshot(directory)).await {
+        Ok(records) if !records.is_empty() => Ok(records),
+        Err(error @ LoadError::Io { .. }) => Err(error),
+        _ => read_records(io, directory.join(BOOTSTRAP)).await,
+    }
+}
+
+/// The metadata records of a snapshot file; empty if it does not exist.
+async fn read_records<I: Io>(io: &I, path: PathBuf) -> Result<Vec<MetadataRecord>, LoadError> {
     let bytes = match io.disk().read(&path).await {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(source) => return Err(LoadError::Io { path, source }),
     };
-    let mut records = Vec::new();
-    decode_batches(bytes, |_, record| {
-        if let LogRecord::Metadata(record) = record {
-            records.push(record);
-        }
-        Ok::<_, DecodeBatchError>(())
-    })
-    .map_err(|error| LoadError::Damaged { path, error })?;
-    Ok(records)
+    metadata_records(bytes).map_err(|error| LoadError::Damaged { path, error })
 }

@@ -34,6 +34,7 @@ mod damaged_log;
 mod format;
 mod join;
 mod load;
+pub(crate) mod newer_release;
 mod partition_config;
 mod publish;
 mod settings;

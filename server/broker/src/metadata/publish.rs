@@ -9,7 +9,7 @@ use std::{
 
 use futures_util::future::{BoxFuture, join_all};
 use ottla_core::{
-    config::Layers,
+    config::{Layers, rules::CORDONED_LOG_DIRS},
     log::cleaner::CleanerSettings,
     metadata::{
         ConfigResource, MetadataDelta, MetadataImage, ReplayError, TransactionBuffer,
@@ -165,9 +165,12 @@ impl<I: Io> Publisher<I> {
         }
         let move_rate = log_dir_move_rate(image, self.settings.node_id);
         self.storage.limit_moves(move_rate);
+        let broker = ConfigResource::broker(self.settings.node_id);
+        self.storage
+            .cordon(image.config(&broker, CORDONED_LOG_DIRS));
         self.storage
             .configure_cleaner(CleanerSettings::from_layers(&Layers {
-                broker: image.configs(&ConfigResource::broker(self.settings.node_id)),
+                broker: image.configs(&broker),
                 cluster: image.configs(&ConfigResource::broker_default()),
                 file: &self.settings.file,
             }));

@@ -347,8 +347,6 @@ pub(super) async fn registration<I: Io>(
         log_dirs.push(open_directory_id(io, storage, directory).await?);
     }
     log_dirs.sort_unstable();
-    let cordoned = storage.directories().into_iter();
-    let cordoned = cordoned.filter(|directory| directory.is_cordoned);
     Ok(SelfRegistration {
         broker_id: settings.node_id,
         incarnation: random_uuid(io),
@@ -356,7 +354,7 @@ pub(super) async fn registration<I: Io>(
         features: broker_features(),
         rack: settings.rack.as_deref().map(Str::from),
         log_dirs,
-        cordoned_log_dirs: cordoned.map(|directory| directory.id).collect(),
+        cordoned_log_dirs: storage.cordoned_directories(),
     })
 }
 

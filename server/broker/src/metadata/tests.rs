@@ -131,7 +131,7 @@ fn an_empty_directory_is_formatted_and_led_in_epoch_1() {
         assert_eq!(node.metadata.raft.leader_epoch(), 1);
         {
             let image = node.metadata.cache.image();
-            assert_eq!(image.metadata_version(), 30);
+            assert_eq!(image.metadata_version(), 33);
             assert_eq!(image.feature("transaction.version"), 2);
             let broker = image.broker(1).unwrap();
             assert!(broker.is_active());
@@ -224,7 +224,7 @@ fn a_start_from_a_snapshot_gives_the_same_image_as_one_from_the_log() {
         node.stop().await;
         let node = start(&io, &config).await;
         assert_eq!(ids(&node), before);
-        assert_eq!(node.metadata.cache.image().metadata_version(), 30);
+        assert_eq!(node.metadata.cache.image().metadata_version(), 33);
         node.stop().await;
     });
 }

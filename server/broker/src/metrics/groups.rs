@@ -62,6 +62,16 @@ impl<I: Io> Collector for GroupMetrics<I> {
                 "Those of them that had been delivered before",
                 &counters.redelivered,
             ),
+            (
+                "share_dead_letters",
+                "Dead letters that share groups have committed",
+                &counters.dead_letters,
+            ),
+            (
+                "share_dead_letter_failures",
+                "Failed attempts to write a batch of dead letters",
+                &counters.dead_letter_failures,
+            ),
         ] {
             counter.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
         }

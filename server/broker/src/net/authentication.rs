@@ -20,8 +20,8 @@ use ottla_io::Io;
 use ottla_wire::{
     Encoder, Pieces, Str,
     messages::{
-        ApiKey, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
-        SaslHandshakeResponse,
+        ApiKey, ApiVersionsRequest, ApiVersionsResponse, SaslAuthenticateRequest,
+        SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
     },
 };
 
@@ -104,7 +104,15 @@ impl SaslPhase {
         let api_key = frame.first_chunk().copied().map(i16::from_be_bytes);
         let now = broker.io.now().monotonic;
         let admitted = self.authenticator.as_mut().map(|it| it.admit(now, api_key));
-        let admission = admitted.ok_or(CloseReason::ShutDown)??;
+        let admission = match admitted.ok_or(CloseReason::ShutDown)? {
+            Err(failure) if api_key == Some(ApiKey::ApiVersions as i16) => {
+                let step = reject_api_versions(failure, now, frame.clone(), info)?;
+                let authenticator = self.authenticator.take().ok_or(CloseReason::ShutDown)?;
+                self.in_flight = Some(Box::pin(async { Ok((authenticator, step)) }));
+                return Ok(false);
+            }
+            admitted => admitted?,
+        };
         let Some(authenticator) = self
             .authenticator
             .take_if(|_| admission != Admission::Serve)
@@ -127,6 +135,26 @@ impl SaslPhase {
         }));
         Ok(false)
     }
+}
+
+/// The response to an ApiVersions request in the middle of a login.
+fn reject_api_versions(
+    failure: Failure,
+    now: Instant,
+    frame: Bytes,
+    info: &Arc<ConnectionInfo>,
+) -> Result<Step, RequestError> {
+    let (context, _) = dispatch::decode_frame::<ApiVersionsRequest>(frame, info)?;
+    let response = ApiVersionsResponse {
+        error_code: failure.code as i16,
+        ..Default::default()
+    };
+    Ok(Step {
+        api: ApiKey::ApiVersions,
+        started: now,
+        response: Some(dispatch::encode(&context, &response)?),
+        failure: Some(failure),
+    })
 }
 
 fn handshake(

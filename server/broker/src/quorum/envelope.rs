@@ -108,7 +108,7 @@ impl<I: Io> Quorum<I> {
         let peer = self.leader_connection(Q::KEY, timeout).await?;
         let version = peer.version::<Q>(version_max).await?;
         let header = RequestHeader {
-            request_api_key: Q::KEY.code(),
+            request_api_key: Q::CODE,
             request_api_version: version,
             correlation_id: context.correlation_id,
             client_id: context.client_id.clone(),

@@ -108,7 +108,8 @@ impl SaslListener {
                 jwt.audiences = keys.list("sasl.oauthbearer.expected.audience");
                 jwt.clock_skew =
                     Duration::from_secs(keys.number("sasl.oauthbearer.clock.skew.seconds"));
-                if jwt.issuer.is_none() {
+                jwt.allows_any_audience = keys.flag("sasl.oauthbearer.allow.unverified.audience");
+                if jwt.issuer.is_none() && !keys.flag("sasl.oauthbearer.allow.unverified.issuer") {
                     warn!(
                         listener = name,
                         "{key} is not set: any issuer that shares the keys is accepted"

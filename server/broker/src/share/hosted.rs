@@ -20,7 +20,7 @@ use ottla_io::Io;
 use ottla_wire::ErrorCode;
 use tokio::sync::{Notify, watch};
 
-use super::{Shares, State};
+use super::{Shares, State, dead_letters::Written};
 use crate::storage::PartitionHandle;
 
 /// How long an acknowledgement waits for its write. Clients time out after 30 s.
@@ -30,6 +30,25 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 const INITIAL_RECORD_BYTES: usize = 256;
 
 type Write<'a> = BoxFuture<'a, Result<StoredState, ErrorCode>>;
+
+/// The effects that are in flight while a share partition is active.
+#[derive(Default)]
+struct InFlight<'a> {
+    write: Option<Write<'a>>,
+    dead_letters: Option<BoxFuture<'a, Written>>,
+    /// Why the last dead letters were not written. A repeated cause is logged once.
+    problem: Option<String>,
+}
+
+/// Completes with the effect, and never if there is none.
+async fn completion<T>(effect: &mut Option<BoxFuture<'_, T>>) -> T {
+    let result = match effect {
+        Some(effect) => effect.await,
+        None => pending().await,
+    };
+    *effect = None;
+    result
+}
 
 pub(super) struct Hosted<I: Io> {
     pub(super) key: ShareKey,
@@ -107,13 +126,13 @@ impl<I: Io> Hosted<I> {
 
     pub(super) async fn run(self: Arc<Self>, shares: Arc<Shares<I>>) {
         let (io, key, epoch) = (&shares.io, &self.key, self.leader_epoch);
-        let (mut action, mut write) = (Action::Check, None);
+        let (mut action, mut in_flight) = (Action::Check, InFlight::default());
         loop {
             action = match action {
                 Action::Check => self.check(&shares),
                 Action::Read => {
                     let read = shares.persister.call(key, Operation::Read(epoch)).await;
-                    self.step(io, Input::Read(read, shares.config(&key.group)))
+                    self.step(io, Input::Read(read, shares.partition_config(&key.group)))
                 }
                 Action::List(spec) => {
                     let isolation = Isolation::ReadUncommitted;
@@ -131,20 +150,23 @@ impl<I: Io> Hosted<I> {
                 Action::Serve(change, deadline) => {
                     if let Some(change) = change {
                         self.log_exhausted();
-                        write = Some(self.write(&shares, change).boxed());
+                        in_flight.write = Some(self.write(&shares, change).boxed());
                     }
-                    self.wait(io, &mut write, deadline).await
+                    if in_flight.dead_letters.is_none() {
+                        in_flight.dead_letters = self.start_dead_letters(&shares);
+                    }
+                    self.wait(&shares, &mut in_flight, deadline).await
                 }
                 Action::Stop => break,
             };
         }
-        drop(write);
+        drop(in_flight);
         self.unregister(&mut shares.state());
         self.progress.send_replace(());
     }
 
     fn check(&self, shares: &Shares<I>) -> Action {
-        let (key, config) = (&self.key, shares.config(&self.key.group));
+        let (key, config) = (&self.key, shares.partition_config(&self.key.group));
         let is_leader = self.handle.is_leader_in_epoch(self.leader_epoch);
         let mut state = shares.state();
         self.report_lost(&mut state);
@@ -192,19 +214,42 @@ impl<I: Io> Hosted<I> {
         }
     }
 
+    fn start_dead_letters<'a>(&'a self, shares: &'a Shares<I>) -> Option<BoxFuture<'a, Written>> {
+        let due = self.update(|it| it.undeliverable()).ok()??;
+        let (key, source) = (&self.key, &self.handle);
+        (!due.is_empty()).then(|| shares.dead_letters.write(key, source, due).boxed())
+    }
+
+    fn on_dead_letters(&self, shares: &Shares<I>, written: Written, last: &mut Option<String>) {
+        match &written {
+            Ok(records) => {
+                let count: i64 = records.iter().map(|it| it.end - it.start).sum();
+                shares.counters.dead_letters.inc_by(count.unsigned_abs());
+                let _ = self.update(|it| it.on_dead_letters_committed(records));
+            }
+            Err(problem) => {
+                shares.counters.dead_letter_failures.inc();
+                if last.as_ref() != Some(problem) {
+                    tracing::warn!(
+                        group = ?self.key.group.as_str(),
+                        partition = %self.handle.name(),
+                        ?problem,
+                        "cannot write dead letters; retrying. Delivery stops when their records \
+                         fill the group's record locks"
+                    );
+                }
+            }
+        }
+        *last = written.err();
+    }
+
     async fn wait(
         &self,
-        io: &I,
-        write: &mut Option<Write<'_>>,
+        shares: &Shares<I>,
+        in_flight: &mut InFlight<'_>,
         deadline: Option<Instant>,
     ) -> Action {
-        let written = async {
-            if let Some(write) = write.as_mut() {
-                write.await
-            } else {
-                pending().await
-            }
-        };
+        let io = &shares.io;
         let expired = async {
             if let Some(at) = deadline {
                 io.sleep_until(at).await
@@ -214,9 +259,12 @@ impl<I: Io> Hosted<I> {
         };
         tokio::select! {
             biased;
-            result = written => {
-                *write = None;
+            result = completion(&mut in_flight.write) => {
                 self.step(io, Input::Written(result.map(drop)))
+            }
+            written = completion(&mut in_flight.dead_letters) => {
+                self.on_dead_letters(shares, written, &mut in_flight.problem);
+                Action::Check
             }
             () = expired => self.step(io, Input::Timer),
             () = self.wakeup.notified() => Action::Check,

@@ -1,8 +1,9 @@
 //! Drives the share partitions that this node leads, and its share sessions (KIP-932).
 //!
 //! A share partition is loaded by its first fetch. It is dropped when leadership moves, or when no
-//! session has it and it has neither locks nor unwritten changes.
+//! session has it and it has no locks, unwritten changes or unwritten dead letters.
 
+mod dead_letters;
 mod fetch;
 mod hosted;
 mod persister;
@@ -21,7 +22,7 @@ use ottla_io::Io;
 use ottla_wire::{Str, Uuid};
 use prometheus_client::metrics::counter::Counter;
 
-use self::hosted::Hosted;
+use self::{dead_letters::DeadLetters, hosted::Hosted};
 pub(crate) use self::{
     fetch::{FetchError, Fetched, ShareFetch},
     persister::Persister,
@@ -29,7 +30,7 @@ pub(crate) use self::{
 use crate::{
     coordinator::{Groups, ShareStates},
     metadata::Metadata,
-    storage::PartitionHandle,
+    storage::{PartitionHandle, Storage},
 };
 
 /// Counts records since the start of the node.
@@ -37,6 +38,9 @@ use crate::{
 pub(crate) struct ShareCounters {
     pub(crate) delivered: Counter,
     pub(crate) redelivered: Counter,
+    pub(crate) dead_letters: Counter,
+    /// Counts attempts, not records.
+    pub(crate) dead_letter_failures: Counter,
 }
 
 /// The share partitions and sessions of a node.
@@ -44,6 +48,7 @@ pub(crate) struct Shares<I: Io> {
     io: I,
     groups: Groups<I>,
     pub(crate) persister: Persister<I>,
+    dead_letters: DeadLetters<I>,
     pub(crate) counters: ShareCounters,
     /// Locked before the state of a partition.
     state: Mutex<State<I>>,
@@ -57,8 +62,9 @@ struct State<I: Io> {
 
 impl<I: Io> Shares<I> {
     pub(crate) fn new(
-        io: I,
-        metadata: Metadata<I>,
+        io: &I,
+        metadata: &Metadata<I>,
+        storage: &Storage<I>,
         groups: Groups<I>,
         states: ShareStates<I>,
     ) -> Arc<Self> {
@@ -70,8 +76,9 @@ impl<I: Io> Shares<I> {
             _ => 0,
         };
         Arc::new(Self {
-            persister: Persister::new(io.clone(), metadata, states),
-            io,
+            dead_letters: DeadLetters::new(io.clone(), metadata.clone(), storage.clone()),
+            persister: Persister::new(io.clone(), metadata.clone(), states),
+            io: io.clone(),
             groups,
             counters: ShareCounters::default(),
             state: Mutex::new(State {
@@ -88,6 +95,14 @@ impl<I: Io> Shares<I> {
 
     pub(crate) fn config(&self, group: &str) -> ShareConfig {
         self.groups.modern_settings().of(group).share
+    }
+
+    /// The settings of the group's share partitions.
+    fn partition_config(&self, group: &Str) -> ShareConfig {
+        ShareConfig {
+            has_dead_letter_topic: self.dead_letters.are_enabled(group),
+            ..self.config(group)
+        }
     }
 
     pub(crate) fn with_sessions<T>(&self, access: impl FnOnce(&mut Sessions) -> T) -> T {

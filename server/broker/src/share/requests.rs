@@ -1,8 +1,9 @@
 //! The requests that this node sends to other brokers for share groups.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
-use ottla_core::share::{ShareKey, StateBatch, StoredState};
+use bytes::Bytes;
+use ottla_core::share::{ShareKey, StateBatch, StoredState, dead_letters::Destination};
 use ottla_wire::{ApiRequest, ErrorCode, Str, Uuid, messages::*};
 
 use crate::channel::Entry;
@@ -150,6 +151,66 @@ impl Entry for EndOffset {
                     (topic.name.clone(), it.partition_index),
                     (it.error_code == 0).then_some(it.offset),
                 )
+            })
+        });
+        results.collect()
+    }
+}
+
+/// How long a batch of dead letters waits for its commit. A channel waits longer for its response.
+pub(super) const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A batch of dead letters. Every broker that has the feature identifies its topic by id.
+pub(super) struct Append(pub(super) Destination, pub(super) Bytes);
+
+impl Entry for Append {
+    type Request = ProduceRequest;
+    type Key = (Uuid, i32);
+    type Outcome = Option<Result<(), String>>;
+
+    fn key(&self) -> Self::Key {
+        (self.0.topic_id, self.0.partition)
+    }
+
+    /// Counts each KiB, which bounds the size of a request.
+    fn partitions(&self) -> usize {
+        1 + (self.1.len() >> 10)
+    }
+
+    fn request(entries: Vec<Self>) -> ProduceRequest {
+        use produce_request::{PartitionProduceData, TopicProduceData};
+        let mut topics = BTreeMap::<_, Vec<_>>::new();
+        for Self(to, batch) in entries {
+            let partitions = topics.entry((to.topic_id, to.topic)).or_default();
+            partitions.push(PartitionProduceData {
+                index: to.partition,
+                records: Some(batch),
+                ..Default::default()
+            });
+        }
+        let topic = |((topic_id, name), partition_data)| TopicProduceData {
+            name,
+            topic_id,
+            partition_data,
+            ..Default::default()
+        };
+        ProduceRequest {
+            acks: -1,
+            timeout_ms: APPEND_TIMEOUT.as_millis() as i32,
+            topic_data: topics.into_iter().map(topic).collect(),
+            ..Default::default()
+        }
+    }
+
+    fn results(response: ProduceResponse) -> BTreeMap<Self::Key, Self::Outcome> {
+        let results = response.responses.iter().flat_map(|topic| {
+            topic.partition_responses.iter().map(|it| {
+                let outcome = match (ErrorCode::from(it.error_code), &it.error_message) {
+                    (ErrorCode::None, _) => Ok(()),
+                    (code, None) => Err(code.to_string()),
+                    (code, Some(message)) => Err(format!("{code}: {message}")),
+                };
+                ((topic.topic_id, it.index), Some(outcome))
             })
         });
         results.collect()

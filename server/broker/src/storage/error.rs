@@ -154,6 +154,9 @@ pub enum MoveError {
     /// The name of the `-future` directory would be too long: `INVALID_TOPIC_EXCEPTION`.
     #[error("the topic's name is too long")]
     NameTooLong,
+    /// The directory is in `cordoned.log.dirs`: `INVALID_REPLICA_ASSIGNMENT`.
+    #[error("the log directory is cordoned")]
+    Cordoned,
 }
 
 /// Why a planned read failed.

@@ -45,8 +45,8 @@ impl<I: Io> PartitionHandle<I> {
         isolation: Isolation,
         current_leader_epoch: Option<i32>,
     ) -> Result<ListedOffset, ReadError> {
-        self.find_offset(spec, isolation, current_leader_epoch, None)
-            .await
+        let check = |it: &Partition| it.check_readable(current_leader_epoch);
+        self.find_offset(spec, isolation, &check, None).await
     }
 
     /// The same for a client, which must not get a stale result. `timeout` is for tiered storage,
@@ -66,14 +66,27 @@ impl<I: Io> PartitionHandle<I> {
             self.query(|it| it.check_online().and(it.check_readable(epoch)))?;
             return Err(error.into());
         }
-        self.find_offset(spec, isolation, epoch, timeout).await
+        let check = |it: &Partition| it.check_readable(epoch);
+        self.find_offset(spec, isolation, &check, timeout).await
+    }
+
+    /// Looks up an offset up to the end of this replica's log, in any role.
+    pub(crate) async fn list_replica_offset(
+        &self,
+        spec: OffsetSpec,
+        epoch: Option<i32>,
+        timeout: Option<std::time::Duration>,
+    ) -> Result<ListedOffset, ReadError> {
+        let check = |it: &Partition| it.check_epoch(epoch);
+        self.find_offset(spec, Isolation::LogEnd, &check, timeout)
+            .await
     }
 
     async fn find_offset(
         &self,
         spec: OffsetSpec,
         isolation: Isolation,
-        current_leader_epoch: Option<i32>,
+        check_role: &(dyn Fn(&Partition) -> Result<(), QueryError> + Sync),
         timeout: Option<std::time::Duration>,
     ) -> Result<ListedOffset, ReadError> {
         if !spec.is_start() {
@@ -87,7 +100,7 @@ impl<I: Io> PartitionHandle<I> {
             let (_, generation) = self.file_versions();
             let lookup = self.query(|machine| {
                 machine.check_online()?;
-                machine.check_readable(current_leader_epoch)?;
+                check_role(machine)?;
                 if isolation.needs_leader() && !spec.is_start() {
                     machine.check_high_watermark_known()?;
                 }

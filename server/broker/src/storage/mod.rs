@@ -36,6 +36,7 @@ mod outbox;
 mod ownership;
 mod partition_dirs;
 mod partition_locks;
+mod placement;
 mod recovery;
 mod remote;
 mod replica;
@@ -72,6 +73,7 @@ pub use self::{
 pub(crate) use self::{
     leadership::LeaseConfirmation,
     meters::{LogStatus, StorageLatencies, TopicTraffic},
+    placement::absolute,
     remote::{Cluster, Operation, PartitionTasks, Remote},
     verifications::{VerificationJob, Verifications},
 };
@@ -165,6 +167,7 @@ struct Shared<I: Io> {
     /// Held while a partition directory is created, renamed or removed.
     partition_locks: partition_locks::PartitionLocks,
     moves: Moves,
+    placement: placement::Placement,
     cleaner: Arc<cleaner::Cleaner>,
     remote: OnceLock<Arc<Remote<I>>>,
     latencies: Arc<StorageLatencies>,
@@ -728,46 +731,6 @@ impl<I: Io> Shared<I> {
         self.directories[directory]
             .write_checkpoints(&self.io, which, hosted_partitions)
             .await
-    }
-
-    /// Chooses the log directory for a new partition. It avoids directories with a recent failure,
-    /// then cordoned ones, then those low on space, and picks the one with the fewest partitions.
-    fn choose_directory(&self, name: &TopicPartition) -> usize {
-        if name.topic.as_ref() == partition_dirs::METADATA_TOPIC {
-            return open::metadata_directory(&self.settings, &self.directories);
-        }
-        // A dedicated metadata directory holds no topic partitions.
-        let is_for_data = |index: &usize| {
-            let path = &self.directories[*index].path;
-            self.settings.log_dirs.contains(path)
-        };
-        let mut data = (0..self.directories.len()).filter(is_for_data);
-        if let (Some(only), None) = (data.next(), data.next()) {
-            return only;
-        }
-        let partitions = self.partitions();
-        let held = |index: usize| {
-            let here = partitions.values().filter(|p| p.directory == index);
-            here.count() + self.directories[index].creations_in_progress()
-        };
-        let data = (0..self.directories.len()).filter(is_for_data);
-        let now = self.io.now().monotonic;
-        let cost = |&index: &usize| {
-            let recently_failed = self.directories[index].recently_failed(now);
-            let is_released = self.reserves.is_released(index);
-            (
-                recently_failed,
-                self.is_cordoned(index),
-                is_released,
-                held(index),
-            )
-        };
-        data.min_by_key(cost).unwrap_or(0)
-    }
-
-    fn is_cordoned(&self, directory: usize) -> bool {
-        let path = &self.directories[directory].path;
-        self.settings.cordoned_log_dirs.contains(path)
     }
 }
 

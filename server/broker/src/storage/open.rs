@@ -97,6 +97,7 @@ impl<I: Io> Storage<I> {
             closed: AtomicBool::new(false),
             partition_locks: PartitionLocks::default(),
             moves: Moves::default(),
+            placement: Default::default(),
             cleaner: Arc::default(),
             remote: Default::default(),
             background: Default::default(),

@@ -194,6 +194,7 @@ impl<I: Io> Shared<I> {
             let created = self.create_in(name, topic_id, index, config.clone()).await;
             drop(creating);
             let Err(error) = &created else {
+                self.placement.on_created(name);
                 return created;
             };
             let now = self.io.now().monotonic;

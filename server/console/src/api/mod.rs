@@ -6,6 +6,7 @@
 mod acls;
 mod cluster;
 mod configs;
+mod dead_letters;
 mod groups;
 mod offset_reset;
 mod paging;
@@ -60,6 +61,8 @@ operations! {
     "groups.list" Read groups::list,
     "groups.describe" Read groups::describe,
     "groups.delete" Write groups::delete,
+    "deadLetters.list" Read dead_letters::list,
+    "deadLetters.resend" Write dead_letters::resend,
     "offsets.plan" Read offset_reset::plan,
     "offsets.reset" Write offset_reset::reset,
     "transactions.list" Read transactions::list,

@@ -54,6 +54,10 @@ pub(super) async fn produce(identity: &Identity, request: NewRecord) -> Reply {
     // The producer would wait for a missing topic until its timeout.
     let topic = usage::describe_topic(identity, &request.topic).await?;
     usage::select_partitions(&topic, request.partition)?;
+    send(identity, record).await
+}
+
+pub(super) async fn send(identity: &Identity, record: Record) -> Reply {
     let target = &identity.target;
     let config = ProducerConfig {
         client: target.config.clone(),

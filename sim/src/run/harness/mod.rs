@@ -357,7 +357,8 @@ impl Harness {
                 .topics
                 .iter()
                 .chain(&scenario.transaction_topics())
-                .chain(&scenario.queue_topic()),
+                .chain(&scenario.queue_topic())
+                .chain(&scenario.dead_letter_topic()),
         )
     }
 
@@ -424,6 +425,7 @@ impl Harness {
             .iter()
             .chain(&scenario.transaction_topics())
             .chain(&scenario.queue_topic())
+            .chain(&scenario.dead_letter_topic())
         {
             let replicas = topic.replicas.unwrap_or(default_replicas);
             let mut new_topic = NewTopic::new(topic.name.as_str(), topic.partitions, replicas);

@@ -200,15 +200,21 @@ async fn acknowledge(
             _ => Outcome::Accept,
         };
         ledger(|it| it.on_acknowledging(&own.holder, id(record), outcome != Outcome::Release));
+        let value = record.record.value_text();
+        ledger(|it| it.on_processed(id(record), &value, outcome == Outcome::Reject));
         consumer.acknowledge(record, outcome);
-        sent.push((record, outcome != Outcome::Release));
+        sent.push((record, outcome));
     }
     // Otherwise the next fetch carries the acknowledgements.
     if random.chance(3, 4) {
         let results = consumer.commit().await;
-        for (record, is_final) in sent {
+        for (record, outcome) in sent {
+            let is_final = outcome != Outcome::Release;
             if results.get(&record.record.topic_partition()) == Some(&Ok(())) {
                 ledger(|it| it.on_acknowledged((id(record), record.delivery_count), is_final));
+                if is_final {
+                    ledger(|it| it.on_finished(id(record), outcome == Outcome::Reject));
+                }
             }
         }
     }

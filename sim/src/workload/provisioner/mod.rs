@@ -35,8 +35,13 @@ struct Provisioner {
     name: Str,
 }
 
-/// Runs until `stop` is set.
-pub(crate) async fn run(client: ModelClient, random: SimRandom, mut stop: watch::Receiver<bool>) {
+/// Runs until `stop` is set. With `automatic_replicas`, the brokers create every other topic.
+pub(crate) async fn run(
+    client: ModelClient,
+    automatic_replicas: Option<usize>,
+    random: SimRandom,
+    mut stop: watch::Receiver<bool>,
+) {
     let raw = RawClient::new(client.io.clone(), client.bootstrap.clone());
     let mut own = Provisioner {
         client,
@@ -47,7 +52,9 @@ pub(crate) async fn run(client: ModelClient, random: SimRandom, mut stop: watch:
     let rounds = async {
         for round in 0_u32.. {
             own.name = format!("provisioned-{}-{round}", own.client.number).into();
-            if let Some(topic) = own.set_up_topic().await {
+            if let Some(replicas) = automatic_replicas.filter(|_| round % 2 == 0) {
+                own.request_missing_topic(replicas).await;
+            } else if let Some(topic) = own.set_up_topic().await {
                 own.use_group(topic).await;
             }
             loop {

@@ -71,6 +71,22 @@ impl Provisioner {
         self.read_partitions().await
     }
 
+    /// Has a broker create the topic, which must get its `default.replication.factor`.
+    pub(super) async fn request_missing_topic(&mut self, replicas: usize) -> Option<()> {
+        use metadata_request::*;
+        let topics = Some(vec![message!(MetadataRequestTopic {
+            name: Some(self.name.clone())
+        })]);
+        let request = message!(MetadataRequest {
+            topics,
+            allow_auto_topic_creation: true
+        });
+        let topic = self.call(&request, 1..=12).await?.topics.pop()?;
+        let found = topic.partitions.first()?.replica_nodes.len();
+        self.compare("the replication factor", found, replicas);
+        Some(())
+    }
+
     fn random_config(&mut self) -> Config {
         let chosen = SETTINGS.iter().filter(|_| self.random.chance(1, 2));
         chosen.map(|it| (it.0.into(), it.1.into())).collect()

@@ -101,6 +101,7 @@ impl Cluster {
         LocalLog {
             log: &fixture.log,
             mode: RemoteMode::Copying,
+            copy_lag: Default::default(),
             period: self.period,
             consent: self.consent,
             high_watermark: fixture.log.log_end(),

@@ -261,7 +261,7 @@ impl View<'_> {
             (Some(_), None) => ErrorCode::LeaderNotAvailable,
             (Some(_), Some(_)) => ErrorCode::None,
         };
-        MetadataResponsePartition {
+        let mut response = MetadataResponsePartition {
             error_code: error as i16,
             partition_index: index,
             leader_id: reachable.map_or(-1, |b| b.id),
@@ -270,7 +270,20 @@ impl View<'_> {
             isr_nodes: partition.isr.to_vec(),
             offline_replicas: self.image.offline_replicas(partition, self.listener),
             ..Default::default()
+        };
+        // Clients of version 0 expect every replica in the list of brokers.
+        if self.version == 0 {
+            let is_listed = |id: &i32| {
+                let broker = self.image.broker(*id);
+                broker.is_some_and(|it| !it.fenced && it.endpoint(self.listener).is_some())
+            };
+            response.replica_nodes.retain(is_listed);
+            response.isr_nodes.retain(is_listed);
+            if error == ErrorCode::None && response.replica_nodes.len() < partition.replicas.len() {
+                response.error_code = ErrorCode::ReplicaNotAvailable as i16;
+            }
         }
+        response
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ottla_core::controller::{Request, Response};
 use ottla_io::Io;
 use ottla_wire::{
-    ErrorCode, Str,
+    Str,
     messages::{AlterConfigsRequest, AlterConfigsResponse, alter_configs_response},
 };
 
@@ -34,15 +34,19 @@ pub async fn handle<I: Io>(
         false => replace_stored(broker, context, request).await,
     };
     let responses = &mut response.responses;
-    responses.extend(rejected.into_iter().map(|(resource_name, message)| {
-        alter_configs_response::AlterConfigsResourceResponse {
-            error_code: ErrorCode::InvalidRequest as i16,
-            error_message: Some(message),
-            resource_type: BROKER,
-            resource_name,
-            ..Default::default()
-        }
-    }));
+    responses.extend(
+        rejected
+            .into_iter()
+            .map(|(resource_name, (code, message))| {
+                alter_configs_response::AlterConfigsResourceResponse {
+                    error_code: code as i16,
+                    error_message: Some(message),
+                    resource_type: BROKER,
+                    resource_name,
+                    ..Default::default()
+                }
+            }),
+    );
     responses
         .sort_by_cached_key(|r| request_order.get(&(r.resource_type, r.resource_name.clone())));
     response

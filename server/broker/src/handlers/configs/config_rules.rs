@@ -9,19 +9,20 @@ use ottla_core::{
 };
 use ottla_io::Io;
 use ottla_wire::{
-    Str,
+    ErrorCode, Str,
     messages::{AlterConfigsRequest, IncrementalAlterConfigsRequest},
 };
 
-use super::tls_stores;
+use super::{cordons, tls_stores};
 use crate::{broker::Broker, context::RequestContext};
 
 const BROKER: i8 = ResourceType::Broker as i8;
 const SET: i8 = 0;
 const DELETE: i8 = 1;
+const APPEND: i8 = 2;
 
-/// The error message for each broker resource that was removed from a request.
-pub(super) type Rejected = BTreeMap<Str, Str>;
+/// The error for each broker resource that was removed from a request.
+pub(super) type Rejected = BTreeMap<Str, (ErrorCode, Str)>;
 
 /// Removes the broker resources that would break a rule.
 pub(super) async fn screen<I: Io>(
@@ -45,14 +46,21 @@ pub(super) async fn screen<I: Io>(
             let set = set.filter_map(|c| Some((c.name.to_string(), c.value.as_ref()?.to_string())));
             *entries = set.collect();
         };
-        rejected.extend(check_all(broker, context, (&resource.resource_name, keys), change).await);
+        let mut configs = resource.configs.iter();
+        let cordoned = configs.find(|c| *c.name == *rules::CORDONED_LOG_DIRS);
+        let requested = (
+            &resource.resource_name,
+            keys,
+            cordoned.and_then(|c| c.value.as_ref()),
+        );
+        rejected.extend(check_all(broker, context, requested, change).await);
     }
     let resources = &mut request.resources;
     resources.retain(|r| r.resource_type != BROKER || !rejected.contains_key(&r.resource_name));
     rejected
 }
 
-/// As [`screen`]. No rule reads a list, so APPEND and SUBTRACT do not matter.
+/// As [`screen`]. The controller checks the results of APPEND and SUBTRACT.
 pub(super) async fn screen_incremental<I: Io>(
     broker: &Broker<I>,
     context: &RequestContext,
@@ -80,36 +88,48 @@ pub(super) async fn screen_incremental<I: Io>(
                 };
             }
         };
-        rejected.extend(check_all(broker, context, (&resource.resource_name, keys), change).await);
+        let mut configs = resource.configs.iter();
+        let cordoned = configs.find(|c| {
+            *c.name == *rules::CORDONED_LOG_DIRS && matches!(c.config_operation, SET | APPEND)
+        });
+        let requested = (
+            &resource.resource_name,
+            keys,
+            cordoned.and_then(|c| c.value.as_ref()),
+        );
+        rejected.extend(check_all(broker, context, requested, change).await);
     }
     let resources = &mut request.resources;
     resources.retain(|r| r.resource_type != BROKER || !rejected.contains_key(&r.resource_name));
     rejected
 }
 
-/// Checks a change of `keys` against the rules, and against the TLS stores that it names.
+/// Checks a change of `keys` against the rules, the TLS stores and the log directories.
 async fn check_all<I: Io>(
     broker: &Broker<I>,
     context: &RequestContext,
-    (name, keys): (&Str, Vec<String>),
+    (name, keys, cordoned): (&Str, Vec<String>, Option<&Str>),
     change: impl Fn(&mut Entries),
-) -> Option<(Str, Str)> {
-    match check(broker, context, name, &change) {
+) -> Option<(Str, (ErrorCode, Str))> {
+    if let Some(error) = cordoned.and_then(|list| cordons::check(broker, context, name, list)) {
+        return Some((name.clone(), error));
+    }
+    let message = match check(broker, context, name, &change) {
         None if tls_stores::applies_to(broker, name) => {
-            let error = Box::pin(tls_stores::check(broker, keys, change)).await?;
-            Some((name.clone(), error))
+            Box::pin(tls_stores::check(broker, keys, change)).await
         }
         broken_rule => broken_rule,
-    }
+    };
+    Some((name.clone(), (ErrorCode::InvalidRequest, message?)))
 }
 
-/// Applies `change` to a copy of the resource's entries. Returns its name and the error, if any.
+/// Applies `change` to a copy of the resource's entries. Returns the error, if any.
 fn check<I: Io>(
     broker: &Broker<I>,
     context: &RequestContext,
     name: &Str,
     change: impl FnOnce(&mut Entries),
-) -> Option<(Str, Str)> {
+) -> Option<Str> {
     let checked = broker.metadata.cache.with_broker_layers(|image, own| {
         // The broker that forwarded a request has checked it against its own file. A controller
         // that is also a broker checks cluster defaults again: admin clients may reach it directly.
@@ -131,5 +151,5 @@ fn check<I: Io>(
         }
         rules::check_change(&before, &after).err()
     });
-    checked.map(|error| (name.clone(), error.to_string().into()))
+    checked.map(|error| error.to_string().into())
 }

@@ -184,7 +184,7 @@ impl Describer<'_> {
         let overrides = self.image.topic_configs(name);
         let shown = TOPIC_KEYS
             .iter()
-            .filter(|key| key.update != Update::Internal);
+            .filter(|key| key.update != Update::Internal || overrides.contains_key(key.name));
         Ok(shown.map(|key| self.topic_key(key, overrides)).collect())
     }
 

@@ -44,8 +44,8 @@ pub async fn handle<I: Io>(
     responses.extend(
         rejected
             .into_iter()
-            .map(|(resource_name, message)| Altered {
-                error_code: ErrorCode::InvalidRequest as i16,
+            .map(|(resource_name, (code, message))| Altered {
+                error_code: code as i16,
                 error_message: Some(message),
                 resource_type: BROKER,
                 resource_name,

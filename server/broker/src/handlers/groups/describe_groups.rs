@@ -27,7 +27,8 @@ pub async fn handle<I: Io>(
 ) -> DescribeGroupsResponse {
     let mut response = DescribeGroupsResponse::default();
     // Duplicate group ids get one result.
-    let groups: BTreeSet<Str> = request.groups.into_iter().collect();
+    let (mut groups, mut seen) = (request.groups, BTreeSet::new());
+    groups.retain(|id| seen.insert(id.clone()));
     for group_id in groups {
         let requested = Request::Describe(group_id.clone());
         let result = call_coordinator(broker, context, &group_id, requested).await;

@@ -55,10 +55,27 @@ describe! {
 }
 
 describe! {
-    streams: StreamsGroupDescribeRequest => StreamsGroupDescribeResponse,
+    streams_groups: StreamsGroupDescribeRequest => StreamsGroupDescribeResponse,
     streams_group_describe_response, Streams, StreamsGroup,
     |group| group.topology.iter().flat_map(|it| it.subtopologies.iter().flatten()).flat_map(|it| {
         let internal = it.repartition_source_topics.iter().chain(&it.state_changelog_topics);
         it.source_topics.iter().chain(&it.repartition_sink_topics).chain(internal.map(|it| &it.name))
     })
+}
+
+/// Adds the fields of version 1. Kafka stores topology descriptions only in a Java plug-in.
+pub(crate) async fn streams<I: Io>(
+    broker: &Arc<Broker<I>>,
+    context: &RequestContext,
+    request: StreamsGroupDescribeRequest,
+) -> StreamsGroupDescribeResponse {
+    const NOT_STORED: i8 = 1;
+    let status = NOT_STORED * i8::from(request.include_topology_description());
+    let mut response = streams_groups(broker, context, request).await;
+    for group in response.groups.iter_mut().filter(|it| it.error_code == 0) {
+        let described = std::mem::take(group).with_topology_description_status(status);
+        let described = described.with_assignor_name(Some(Str::from_static("sticky")));
+        *group = described.expect("the name is short");
+    }
+    response
 }

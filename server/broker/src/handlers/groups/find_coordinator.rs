@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use ottla_core::{
-    config::Source,
     group::{OFFSETS_TOPIC, partition_for},
     metadata::{BrokerRegistration, MetadataImage},
     share::SHARE_STATE_TOPIC,
@@ -164,10 +163,8 @@ pub(crate) async fn ensure_topic<I: Io>(broker: &Arc<Broker<I>>, name: &'static 
     let mut topic = new_topic(&broker.metadata, &Str::from_static(name));
     // The default of 3 is lowered for a cluster that may never grow. A configured value is not, and
     // neither is the default where other nodes vote: their brokers may still be starting.
-    let is_default = broker.metadata.cache.with_broker_layers(|_, layers| {
-        let found = layers.broker(replication_key(name).unwrap_or_default());
-        found.iter().all(|found| found.source == Source::Default)
-    });
+    let key = replication_key(name).unwrap_or_default();
+    let is_default = broker.metadata.cache.configured_number(key).is_none();
     let voters = broker.metadata.raft.quorum().map(Quorum::voters);
     let voters = voters.unwrap_or_default().keys();
     let is_alone = voters

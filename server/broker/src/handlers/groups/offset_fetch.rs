@@ -94,16 +94,11 @@ async fn fetch<I: Io>(
         member: Some((group.member_id.unwrap_or_default(), group.member_epoch))
             .filter(|(id, epoch)| !id.is_empty() || *epoch >= 0),
     };
-    match call_coordinator(
-        broker,
-        context,
-        &group.group_id,
-        Request::OffsetFetch(requested),
-    )
-    .await
-    {
+    let requested = Request::OffsetFetch(requested);
+    match call_coordinator(broker, context, &group.group_id, requested).await {
         Response::OffsetFetch(Ok(topics)) => {
             let image = broker.metadata.cache.image();
+            let failed = group_response.topics.len();
             for mut topic in topics {
                 let id = if all {
                     let id = image.topic_id(&topic.topic.name).unwrap_or(Uuid::ZERO);
@@ -126,6 +121,8 @@ async fn fetch<I: Io>(
                         .push(newer_topic(topic, if by_id { id } else { Uuid::ZERO }));
                 }
             }
+            // Kafka lists the unknown and the forbidden topics last.
+            group_response.topics.rotate_left(failed);
         }
         Response::OffsetFetch(Err(error)) => {
             group_response.error_code = error.code();

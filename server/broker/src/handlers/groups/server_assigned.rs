@@ -16,7 +16,7 @@ use ottla_wire::{ErrorCode, Str};
 use super::shared::call_coordinator;
 use crate::{broker::Broker, context::RequestContext};
 
-/// An error and its message.
+/// An error and its message, which is empty where Kafka sends none.
 pub(crate) type Failure = (ErrorCode, Str);
 
 /// A response with only an error.
@@ -25,7 +25,7 @@ macro_rules! failed {
         let (code, message): $crate::handlers::groups::server_assigned::Failure = $failure;
         $($response)::+ {
             error_code: code as i16,
-            error_message: Some(message),
+            error_message: (!message.is_empty()).then_some(message),
             $($field: $value,)*
             ..Default::default()
         }
@@ -49,10 +49,8 @@ pub(crate) fn check_enabled<I: Io>(broker: &Broker<I>, kind: GroupType) -> Resul
         }
         () => return Ok(()),
     };
-    Err((
-        ErrorCode::UnsupportedVersion,
-        format!("The {} group protocol is disabled: {reason}.", kind.name()).into(),
-    ))
+    tracing::debug!("the {} group protocol is disabled: {reason}", kind.name());
+    Err((ErrorCode::UnsupportedVersion, Str::default()))
 }
 
 /// Fails unless the caller may describe every topic.
@@ -104,6 +102,12 @@ pub(crate) async fn call<I: Io>(
 
 pub(super) fn failure(rejection: Rejection) -> Failure {
     match rejection {
+        Rejection::Error(
+            code @ (ErrorCode::NotCoordinator
+            | ErrorCode::CoordinatorNotAvailable
+            | ErrorCode::CoordinatorLoadInProgress),
+            _,
+        ) => (code, Str::default()),
         Rejection::Error(code, message) => (code, message.into()),
         Rejection::UnresolvedRegex(_) => (
             ErrorCode::CoordinatorLoadInProgress,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ottla_core::{
+    config::Value,
     controller::validate_topic_name,
     group::server_assigned::{GroupType, Reply, Request},
     security::acl::{Operation, ResourceType},
@@ -76,7 +77,14 @@ async fn heartbeat<I: Io>(
     {
         status.status_detail = format!("{}; {problem}", status.status_detail).into();
     }
-    Ok(response)
+    let number = |key| match broker.metadata.cache.broker_value(key) {
+        Some(Value::Integer(number)) => number,
+        _ => -1,
+    };
+    let interval = number("group.streams.task.offset.interval.ms");
+    response.task_offset_interval_ms = interval.try_into().unwrap_or(i32::MAX);
+    let lag = number("group.streams.acceptable.recovery.lag");
+    Ok(response.with_acceptable_recovery_lag_long(lag))
 }
 
 /// Creates internal topics with the caller's rights. Returns why that has failed.

@@ -12,9 +12,10 @@ use ottla_core::{
 };
 use ottla_io::Io;
 use ottla_wire::{
-    ErrorCode, Uuid,
+    ErrorCode,
     messages::{
         TxnOffsetCommitRequest, TxnOffsetCommitResponse,
+        txn_offset_commit_request::TxnOffsetCommitRequestTopic,
         txn_offset_commit_response::{
             TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
         },
@@ -31,6 +32,10 @@ use crate::{
 
 /// The first version that adds the group to the transaction (KIP-890).
 const ADDS_PARTITION: i16 = 5;
+
+/// The first version that identifies topics by id, and that knows GROUP_ID_NOT_FOUND and
+/// STALE_MEMBER_EPOCH (KIP-1319).
+const TOPIC_IDS: i16 = 6;
 
 /// Rejects partitions that are not in the metadata or that the caller may not read, and passes the
 /// rest to the coordinator.
@@ -60,6 +65,7 @@ pub(crate) async fn handle<I: Io>(
             generation_id: request.generation_id,
             member_id: request.member_id,
             group_instance_id: request.group_instance_id,
+            knows_group_id_not_found: context.api_version >= TOPIC_IDS,
             topics: topics.clone(),
             ..OffsetCommit::default()
         },
@@ -112,17 +118,19 @@ fn split<I: Io>(
             &image,
             (&access, Operation::READ),
             &topic.name,
-            Uuid::ZERO,
-            false,
+            topic.topic_id(),
+            context.api_version >= TOPIC_IDS,
         );
-        let (mut partitions, mut rejected) = (Vec::new(), Vec::new());
+        let (mut partitions, mut results) = (Vec::new(), response_topic(&topic));
         for it in topic.partitions {
-            match (&resolved, image.partition(&topic.name, it.partition_index)) {
-                (Err(code), _) => rejected.push(partition(it.partition_index, *code as i16)),
-                (_, None) => rejected.push(partition(
-                    it.partition_index,
-                    ErrorCode::UnknownTopicOrPartition as i16,
-                )),
+            let index = it.partition_index;
+            let mut reject =
+                |code: ErrorCode| results.partitions.push(partition(index, code as i16));
+            match &resolved {
+                Err(code) => reject(*code),
+                Ok(topic) if image.partition(&topic.name, index).is_none() => {
+                    reject(ErrorCode::UnknownTopicOrPartition);
+                }
                 _ => partitions.push(CommitPartition {
                     partition: it.partition_index,
                     offset: it.committed_offset,
@@ -135,13 +143,18 @@ fn split<I: Io>(
             topic: resolved.unwrap_or_default(),
             partitions,
         });
-        response.topics.push(TxnOffsetCommitResponseTopic {
-            name: topic.name,
-            partitions: rejected,
-            ..Default::default()
-        });
+        response.topics.push(results);
     }
     (topics, response)
+}
+
+/// The response's entry for a topic, without partitions.
+pub(crate) fn response_topic(topic: &TxnOffsetCommitRequestTopic) -> TxnOffsetCommitResponseTopic {
+    let entry = TxnOffsetCommitResponseTopic {
+        name: topic.name.clone(),
+        ..Default::default()
+    };
+    entry.with_topic_id(topic.topic_id())
 }
 
 fn partition(partition_index: i32, error_code: i16) -> TxnOffsetCommitResponsePartition {

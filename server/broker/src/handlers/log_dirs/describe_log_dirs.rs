@@ -24,7 +24,7 @@ use ottla_wire::{
 use crate::{
     broker::Broker,
     context::RequestContext,
-    storage::{Remote, TopicPartition},
+    storage::{Remote, TopicPartition, absolute},
 };
 
 /// Describes every log directory. A null topic list selects all partitions.
@@ -170,7 +170,7 @@ async fn describe<I: Io>(
                 true => ErrorCode::None,
                 false => ErrorCode::KafkaStorageError,
             } as i16,
-            log_dir: Str::from(directory.path.to_string_lossy().as_ref()),
+            log_dir: Str::from(absolute(&directory.path).to_string_lossy().as_ref()),
             topics: topics.collect(),
             total_bytes,
             usable_bytes,
@@ -181,7 +181,7 @@ async fn describe<I: Io>(
     let offline = broker.storage.offline_directories().iter();
     results.extend(offline.map(|path| DescribeLogDirsResult {
         error_code: ErrorCode::KafkaStorageError as i16,
-        log_dir: Str::from(path.to_string_lossy().as_ref()),
+        log_dir: Str::from(absolute(path).to_string_lossy().as_ref()),
         total_bytes: -1,
         usable_bytes: -1,
         ..Default::default()

@@ -4,13 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use ottla_io::Io;
 use ottla_wire::{
-    ErrorCode, Str,
+    ErrorCode, Str, Uuid,
     messages::{
         DeleteRecordsRequest, DeleteRecordsResponse,
         delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult},
     },
 };
 
+use super::local_sync::extra_sync_timeout;
 use crate::{
     broker::Broker,
     context::RequestContext,
@@ -25,12 +26,17 @@ pub async fn handle<I: Io>(
 ) -> DeleteRecordsResponse {
     // The deletion waits for followers, which may not respond.
     let timeout = Duration::from_millis(request.timeout_ms.max(0).unsigned_abs().into());
-    let deadline = broker.io.now().monotonic.after(timeout);
+    let since = broker.io.now().monotonic;
     let results = fan_out(request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(move |partition| async move {
             let index = partition.partition_index;
             let deleted = delete(broker, &topic.name, index, partition.offset);
-            let left = deadline.since(broker.io.now().monotonic);
+            let left = since.after(timeout).since(broker.io.now().monotonic);
+            let left = left.max(extra_sync_timeout(
+                broker,
+                since,
+                (&topic.name, Uuid::ZERO, index),
+            ));
             let deleted = broker.io.timeout(left, deleted).await;
             let deleted = deleted.unwrap_or(Err(ErrorCode::RequestTimedOut));
             DeleteRecordsPartitionResult {

@@ -19,6 +19,9 @@ use crate::{
     storage::{Isolation, ListedOffset, OffsetSpec, ReadError},
 };
 
+/// Asks any replica about its own log, up to the log end offset.
+const DEBUGGING_REPLICA_ID: i32 = -2;
+
 /// Looks up the partitions concurrently. A duplicated partition gets `INVALID_REQUEST`.
 pub async fn handle<I: Io>(
     broker: &Arc<Broker<I>>,
@@ -26,10 +29,10 @@ pub async fn handle<I: Io>(
     request: ListOffsetsRequest,
 ) -> ListOffsetsResponse {
     let isolation = match (request.replica_id, request.isolation_level) {
-        (_, 1) => Isolation::ReadCommitted,
-        // Replicas and the debugging consumer (-2) see up to the log end offset.
-        (replica, _) if replica >= 0 || replica == -2 => Isolation::LogEnd,
-        _ => Isolation::ReadUncommitted,
+        (DEBUGGING_REPLICA_ID, _) => None,
+        (_, 1) => Some(Isolation::ReadCommitted),
+        (0.., _) => Some(Isolation::LogEnd),
+        _ => Some(Isolation::ReadUncommitted),
     };
     let timeout = u64::try_from(request.timeout_ms).ok().filter(|it| *it > 0);
     let timeout = timeout.map(Duration::from_millis);
@@ -61,27 +64,31 @@ pub async fn handle<I: Io>(
     }
 }
 
+/// `isolation` is `None` for [`DEBUGGING_REPLICA_ID`].
 async fn list<I: Io>(
     broker: &Arc<Broker<I>>,
     context: &RequestContext,
     topic: &Str,
     requested: &ListOffsetsPartition,
-    isolation: Isolation,
+    isolation: Option<Isolation>,
     timeout: Option<Duration>,
 ) -> Result<ListedOffset, ErrorCode> {
     let spec = spec(requested.timestamp, context.api_version)?;
     let partition = partition_lookup::find(broker, topic, requested.partition_index)?;
     let epoch = (requested.current_leader_epoch >= 0).then_some(requested.current_leader_epoch);
     let is_leased = broker.metadata.status.is_leased(broker.io.now().monotonic);
-    partition
-        .list_confirmed_offset(spec, isolation, epoch, timeout, is_leased)
-        .await
-        .map_err(|error| match error {
-            ReadError::Io(error) if error.kind() == ErrorKind::TimedOut => {
-                ErrorCode::RequestTimedOut
-            }
-            error => errors::of_read(&error),
-        })
+    let listed = match isolation {
+        Some(isolation) => {
+            partition
+                .list_confirmed_offset(spec, isolation, epoch, timeout, is_leased)
+                .await
+        }
+        None => Box::pin(partition.list_replica_offset(spec, epoch, timeout)).await,
+    };
+    listed.map_err(|error| match error {
+        ReadError::Io(error) if error.kind() == ErrorKind::TimedOut => ErrorCode::RequestTimedOut,
+        error => errors::of_read(&error),
+    })
 }
 
 /// Parses a timestamp. Some negative values are special, each from a certain version on.

@@ -4,6 +4,7 @@ pub mod delete_records;
 pub mod fetch;
 mod leader_hints;
 pub mod list_offsets;
+mod local_sync;
 pub mod offset_for_leader_epoch;
 pub mod produce;
 mod reused_sequences;

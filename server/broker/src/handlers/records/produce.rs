@@ -27,7 +27,7 @@ use ottla_wire::{
     records::batches_in,
 };
 
-use super::{leader_hints, reused_sequences};
+use super::{leader_hints, local_sync::extra_sync_timeout, reused_sequences};
 use crate::{
     broker::Broker,
     context::RequestContext,
@@ -49,9 +49,8 @@ const TOPIC_IDS: i16 = 13;
 const KNOWS_ABORTABLE: i16 = 11;
 const ADDS_PARTITIONS: i16 = 12;
 
-/// The minimum wait for an acks=all append to a partition with one replica. The request's timeout
-/// bounds the wait for followers; such a partition only waits for the local sync.
-const LOCAL_SYNC_TIMEOUT_MIN: Duration = Duration::from_secs(30);
+/// The errors of the records have the valid range.
+const INVALID_TIMESTAMPS: &str = "One or more records have been rejected due to invalid timestamp";
 
 /// The client id of Kafka's own tools, which may write to internal topics.
 const ADMIN_CLIENT: &str = "__admin_client";
@@ -389,22 +388,6 @@ fn has_duplicate_partition(request: &ProduceRequest) -> bool {
     !is_one && !partition_lookup::duplicates(named).is_empty()
 }
 
-/// How long to keep waiting after the request's timeout. Only the local sync of a partition with
-/// one replica gets extra time.
-fn extra_sync_timeout<I: Io>(
-    broker: &Arc<Broker<I>>,
-    since: Instant,
-    (name, id, index): (&Str, Uuid, i32),
-) -> Duration {
-    let image = broker.metadata.cache.image();
-    let topic = image.topic_by_id(id).or_else(|| image.topic(name));
-    let partition = topic.and_then(|topic| topic.partition(index));
-    match partition.is_some_and(|partition| partition.replicas.len() == 1) {
-        true => LOCAL_SYNC_TIMEOUT_MIN.saturating_sub(broker.io.now().monotonic.since(since)),
-        false => Duration::ZERO,
-    }
-}
-
 /// Rejects writes to internal topics, except from [`ADMIN_CLIENT`].
 fn check_topic(context: &RequestContext, name: Arc<str>) -> Result<Arc<str>, ErrorCode> {
     if is_internal(&name) && context.client_id() != ADMIN_CLIENT {
@@ -459,6 +442,7 @@ fn respond(
             };
             let mut rejection = Rejection::new(code, error.to_string());
             if rejection.code == ErrorCode::InvalidTimestamp {
+                rejection = Rejection::new(code, INVALID_TIMESTAMPS);
                 rejection.records = timestamp_violations;
             }
             error_response(index, rejection)

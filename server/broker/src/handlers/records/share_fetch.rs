@@ -415,10 +415,10 @@ pub(crate) async fn acknowledge<I: Io>(
 ) -> ShareAcknowledgeResponse {
     let epoch = request.share_session_epoch;
     let session = match epoch {
-        OPEN => Err((
+        OPEN => check_enabled(broker, GroupType::Share).and(Err((
             ErrorCode::InvalidShareSessionEpoch,
             "Only ShareFetch can open a share session.".into(),
-        )),
+        ))),
         _ => enter_session(
             broker,
             context,

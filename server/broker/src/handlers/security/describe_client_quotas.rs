@@ -78,7 +78,9 @@ fn read_filter(components: &[ComponentData]) -> Result<Filter<'_>, (ErrorCode, S
         filter.insert(kind, expected);
     }
     if filter.contains_key(IP) && filter.len() > 1 {
-        return invalid("An ip filter cannot be combined with a user or client-id filter.");
+        return invalid(
+            "Invalid entity filter component combination. An ip filter cannot be combined with a user or client-id filter.",
+        );
     }
     Ok(filter)
 }

@@ -58,9 +58,12 @@ fn find(image: &MetadataImage, names: &[Str]) -> Vec<DescribeUserScramCredential
         match known.remove(user) {
             _ if times > 1 => rejected(
                 ErrorCode::DuplicateResource,
-                "Duplicate user in the request",
+                "Cannot describe SCRAM credentials for the same user twice in a single request",
             ),
-            None => rejected(ErrorCode::ResourceNotFound, "No credentials exist for user"),
+            None => rejected(
+                ErrorCode::ResourceNotFound,
+                "Attempt to describe a user credential that does not exist",
+            ),
             Some(credential_infos) => DescribeUserScramCredentialsResult {
                 user: user.clone(),
                 credential_infos,

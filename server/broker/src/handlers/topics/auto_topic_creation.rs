@@ -30,6 +30,7 @@ pub(crate) async fn create<I: Io>(
     client: Option<&RequestContext>,
     mut topics: Vec<CreatableTopic>,
 ) {
+    broker.metadata.cache.apply_topic_defaults(&mut topics);
     if let Some(context) = client {
         apply_mutation_quota(broker, context, &mut topics);
     }
@@ -60,6 +61,7 @@ pub(crate) async fn create_and_report<I: Io>(
     context: &RequestContext,
     mut topics: Vec<CreatableTopic>,
 ) -> Vec<(Str, String)> {
+    broker.metadata.cache.apply_topic_defaults(&mut topics);
     apply_mutation_quota(broker, context, &mut topics);
     let errors = broker
         .io

@@ -125,6 +125,8 @@ async fn forward<I: Io>(
         | Request::UnfenceBroker { .. }
         | Request::ElectAfterRestart { .. }
         | Request::TakeOffline { .. }
+        | Request::Cordon { .. }
+        | Request::UnregisterController { .. }
         | Request::CreateAcls(_)
         | Request::DeleteAcls(_)
         | Request::AlterQuotas(_)

@@ -31,7 +31,7 @@ use tokio::sync::Notify;
 
 use self::{copying::Mover, switching::with_timeout};
 use super::{
-    MoveError, Shared, Storage, Uuid,
+    MoveError, Shared, Storage, Uuid, absolute,
     hosted_partition::HostedPartition,
     partition_dirs::{self, METADATA_TOPIC},
     recovery,
@@ -182,12 +182,18 @@ impl Move {
 
 impl<I: Io> Storage<I> {
     /// Starts moving a partition to the log directory at `path`, while it serves requests. Naming
-    /// its current directory cancels a move in progress.
+    /// its current directory cancels a move in progress. A replica that is not here yet will be
+    /// created there.
     pub async fn move_to(&self, name: &TopicPartition, path: PathBuf) -> Result<(), MoveError> {
         let shared = &self.shared;
         if partition_dirs::future(name, Uuid::ZERO).is_none() {
             return Err(MoveError::NameTooLong);
         }
+        let mut configured = shared.settings.log_dirs.iter();
+        let path = configured
+            .find(|it| absolute(it) == path)
+            .cloned()
+            .unwrap_or(path);
         let is_for_data = shared.settings.log_dirs.contains(&path);
         let mut directories = shared.directories.iter();
         let to = directories.position(|directory| directory.path == path);
@@ -200,8 +206,16 @@ impl<I: Io> Storage<I> {
         let replica = match self.get(name) {
             Some(replica) if name.topic.as_ref() != METADATA_TOPIC => replica,
             None if self.is_replica_offline(name) => return Err(MoveError::Offline),
-            _ => return Err(MoveError::NotHere),
+            _ if shared.is_cordoned(to) => return Err(MoveError::Cordoned),
+            _ => {
+                shared.placement.prefer(name, to);
+                return Err(MoveError::NotHere);
+            }
         };
+        // Cancelling a move adds nothing to the directory.
+        if shared.is_cordoned(to) && replica.hosted.location().directory != to {
+            return Err(MoveError::Cordoned);
+        }
         if !replica.is_online() {
             return Err(MoveError::Offline);
         }

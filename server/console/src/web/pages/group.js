@@ -9,6 +9,7 @@ import { href } from "../view.js";
 import {
   button, card, field, header, link, muted, numberInput, pagedTable, positionInput, stats, table, toast,
 } from "../widgets.js";
+import { deadLetters } from "./dead-letters.js";
 import { groupState } from "./groups.js";
 
 /** @typedef {{id: string, instanceId: string | null, clientId: string, host: string, partitions: number}} Member */
@@ -122,6 +123,8 @@ export function groupPage(view) {
   /** @type {string[]} */
   let topics = [];
   let shownMembers = "";
+  const letters = deadLetters(name, view.readOnly);
+  letters.hidden = true;
   const actions = view.readOnly ? [] : [
     button("Delete group", () => deleteGroup(name), "danger"),
     button("Reset offsets", () => planReset(name, topics, list.refresh), "primary"),
@@ -130,6 +133,7 @@ export function groupPage(view) {
   /** @param {Description} group */
   function update(group) {
     topics = group.topics;
+    letters.hidden = group.protocolType !== "share";
     for (const action of actions) {
       action.disabled = group.members.length > 0;
       action.title = action.disabled ? "Stop the group's members first" : "";
@@ -158,5 +162,6 @@ export function groupPage(view) {
     summary,
     h("div", "columns wide", lag.element, card("Members", members)),
     list.element,
+    letters,
   ];
 }

@@ -1,0 +1,46 @@
+//! Checks the directories that a request adds to `cordoned.log.dirs`. Only their own broker knows
+//! their paths, and a mistyped path would let the intended directory fill up.
+
+use ottla_core::{config::rules::CORDONED_LOG_DIRS as KEY, metadata::ConfigResource};
+use ottla_io::Io;
+use ottla_wire::{ErrorCode, Str};
+
+use crate::{broker::Broker, context::RequestContext};
+
+/// Checks the list that a request sets or appends for the broker resource `name`.
+pub(super) fn check<I: Io>(
+    broker: &Broker<I>,
+    context: &RequestContext,
+    name: &str,
+    list: &str,
+) -> Option<(ErrorCode, Str)> {
+    // The forwarding broker has checked the list, and the controller rejects other names.
+    let id: i32 = name.parse().ok().filter(|_| !context.is_forwarded)?;
+    let mut added = items(list).filter(|it| !it.is_empty());
+    if id == broker.settings.node_id && !context.connection.is_for_controllers {
+        // Kafka compares the text, so it could not load another spelling of a path.
+        let log_dirs = &broker.settings.storage.log_dirs;
+        let is_known = |name: &str| name == "*" || log_dirs.iter().any(|it| it.as_os_str() == name);
+        let unknown = added.find(|it| !is_known(it))?;
+        let known: Vec<_> = log_dirs.iter().map(|it| it.to_string_lossy()).collect();
+        let message = format!(
+            "All entries in {KEY} must be present in log.dirs or log.dir. {unknown} is not one of: {}",
+            known.join(", ")
+        );
+        return Some((ErrorCode::InvalidRequest, message.into()));
+    }
+    let image = broker.metadata.cache.image();
+    let current = image.config(&ConfigResource::broker(id), KEY);
+    let is_new = |name: &str| !items(current.unwrap_or_default()).any(|it| it == name);
+    let message = format!(
+        "When updating {KEY} via controllers or another broker, the new value must be a subset of \
+         the current configuration value."
+    );
+    added
+        .any(is_new)
+        .then(|| (ErrorCode::InvalidConfig, message.into()))
+}
+
+fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim)
+}

@@ -1,0 +1,135 @@
+//! A share group's dead letters, and the commands that list them and send them again.
+
+use std::{
+    io::Write as _,
+    process::{Command, Stdio},
+    time::Duration,
+};
+
+use ottla_client::{
+    admin::{Admin, ConfigAlteration, ConfigResource, ResourceType},
+    share::{Outcome, ShareConsumer},
+};
+use ottla_io::real;
+
+use crate::{
+    broker::{Process, binary, free_port},
+    separate_roles::until,
+};
+
+const KEYS: [&str; 4] = [
+    "group.share.min.heartbeat.interval.ms=50",
+    "group.share.heartbeat.interval.ms=50",
+    "group.share.assignment.interval.ms=0",
+    "share.coordinator.state.topic.num.partitions=1",
+];
+
+/// The command's output, or its error text.
+fn ottla(broker: &Process, words: &str, input: &str) -> Result<String, String> {
+    let mut command = Command::new(binary());
+    command
+        .args(words.split(' '))
+        .env("OTTLA_BOOTSTRAP_SERVER", broker.address());
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let mut child = command.spawn().unwrap();
+    child
+        .stdin
+        .take()
+        .unwrap()
+        .write_all(input.as_bytes())
+        .unwrap();
+    let output = child.wait_with_output().unwrap();
+    match output.status.success() {
+        true => Ok(String::from_utf8(output.stdout).unwrap()),
+        false => Err(String::from_utf8(output.stderr).unwrap()),
+    }
+}
+
+/// Rejects the values that start with `bad`, until it has got `last`. Returns all values.
+fn consume_until(broker: &Process, last: &'static str) -> Vec<String> {
+    let address = broker.address();
+    let consumed = real::run(|io| async move {
+        let group = ConfigResource {
+            kind: ResourceType::Group,
+            name: "workers".into(),
+        };
+        let config = [
+            ConfigAlteration::set("share.auto.offset.reset", "earliest"),
+            ConfigAlteration::set("errors.deadletterqueue.topic.name", "dlq.jobs"),
+        ];
+        let admin = Admin::new(io.clone(), [&address]).unwrap();
+        admin.alter_configs(&group, &config, false).await.unwrap();
+        let mut consumer = ShareConsumer::new(io, [&address], "workers", ["jobs"]).unwrap();
+        let mut values = Vec::new();
+        for _ in 0..1200 {
+            for job in consumer.poll(Duration::from_millis(100)).await.unwrap() {
+                let value = job.record.value_text().into_owned();
+                let is_bad = value.starts_with("bad");
+                consumer.acknowledge(
+                    &job,
+                    if is_bad {
+                        Outcome::Reject
+                    } else {
+                        Outcome::Accept
+                    },
+                );
+                values.push(value);
+            }
+            if values.iter().any(|it| it == last) {
+                break;
+            }
+        }
+        assert!(consumer.close().await.values().all(Result::is_ok));
+        values
+    });
+    consumed.unwrap()
+}
+
+#[test]
+fn rejected_record_waits_across_a_kill_until_its_topic_is_usable_and_can_be_sent_again() {
+    let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
+    let data = dir.path().join("data");
+    let broker = Process::start(&data, port, &KEYS);
+    ottla(&broker, "produce jobs", "good\nbad1\nbad2\n").unwrap();
+    assert_eq!(consume_until(&broker, "bad2"), ["good", "bad1", "bad2"]);
+    let has_logged =
+        |broker: &Process, text| until(text, || broker.errors().contains(text).then_some(()));
+    has_logged(&broker, "topic dlq.jobs does not exist");
+    broker.kill();
+
+    let broker = Process::start(&data, port, &KEYS);
+    ottla(&broker, "topic create dlq.jobs", "").unwrap();
+    ottla(&broker, "produce jobs", "later\n").unwrap();
+    assert_eq!(consume_until(&broker, "later"), ["later"]);
+    has_logged(
+        &broker,
+        "does not have errors.deadletterqueue.group.enable=true",
+    );
+    let enable = "config set --topic dlq.jobs errors.deadletterqueue.group.enable=true";
+    ottla(&broker, enable, "").unwrap();
+    let listed = until("the dead letters", || {
+        let listed = ottla(&broker, "group dead-letters workers", "").unwrap();
+        let words = |line: &str| Vec::from_iter(line.split_whitespace()).join(" ");
+        Some(Vec::from_iter(listed.lines().skip(1).map(words))).filter(|it| it.len() >= 2)
+    });
+    let cause = "Offset rejected by client.";
+    assert_eq!(
+        listed,
+        [
+            format!("0:0 jobs 0 1 1 {cause}"),
+            format!("0:1 jobs 0 2 1 {cause}")
+        ]
+    );
+
+    let error = ottla(&broker, "group resend workers 0:1 0:9 --yes", "").unwrap_err();
+    assert!(
+        error.contains("0:9 of dlq.jobs is not a dead letter"),
+        "{error}"
+    );
+    let sent = ottla(&broker, "group resend workers 0:1 0:1 --yes", "").unwrap();
+    assert!(sent.ends_with("sent 0:1 to jobs-0 at offset 4\n"), "{sent}");
+    assert_eq!(consume_until(&broker, "bad2"), ["bad2"]);
+}

@@ -1,0 +1,133 @@
+//! The requests that Kafka 4.4 adds, and the directory of a later release.
+
+use std::fs;
+
+use ottla_wire::{
+    ErrorCode, Message, Str, Uuid,
+    messages::{
+        AddedApi, ApiKey, ApiVersionsRequest, MetadataRequest, TxnOffsetCommitRequest,
+        UnregisterBrokerRequest, UnregisterControllerRequest,
+        txn_offset_commit_request::TxnOffsetCommitRequestTopic,
+    },
+    metadata::{FeatureLevelRecord, MetadataRecord},
+    records::BatchBuilder,
+};
+
+use crate::{
+    broker::failed_start,
+    raw::{Raw, frame},
+    separate_roles::start,
+};
+
+#[test]
+fn broker_serves_the_new_versions_and_forwards_an_unregistration() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_controller, brokers) = start(dir.path(), &[], &[&[]]);
+    let mut client = Raw::connect(brokers[0].port);
+    let cluster = client.call(12, &MetadataRequest::default()).cluster_id;
+    for (cluster, node, expected) in [
+        (cluster.clone(), 1, ErrorCode::None),
+        (None, -1, ErrorCode::None),
+        (cluster.clone(), 2, ErrorCode::RebootstrapRequired),
+        (Some("other".into()), 1, ErrorCode::RebootstrapRequired),
+        (cluster, -1, ErrorCode::InvalidRequest),
+        (None, 1, ErrorCode::InvalidRequest),
+    ] {
+        let request = ApiVersionsRequest {
+            client_software_name: "test".into(),
+            client_software_version: "1".into(),
+            ..Default::default()
+        };
+        let request = request.with_node_id(node).with_cluster_id(cluster).unwrap();
+        assert_eq!(
+            client.call(5, &request).error_code,
+            expected as i16,
+            "{request:?}"
+        );
+    }
+
+    let id = Uuid::from_parts(7, 7);
+    let topic = TxnOffsetCommitRequestTopic {
+        partitions: vec![Default::default()],
+        ..Default::default()
+    };
+    let request = TxnOffsetCommitRequest {
+        topics: vec![topic.with_topic_id(id)],
+        ..Default::default()
+    };
+    let topic = client
+        .call(TxnOffsetCommitRequest::LATEST_VERSION, &request)
+        .topics
+        .remove(0);
+    let unknown = ErrorCode::UnknownTopicId as i16;
+    assert_eq!(
+        (topic.topic_id(), topic.partitions[0].error_code),
+        (id, unknown)
+    );
+
+    // Node 1 is a broker, which must stay registered.
+    for (controller_id, code, message) in [
+        (1, 136, "Controller ID 1 is not currently registered."),
+        (
+            9,
+            42,
+            "Controller cannot unregister itself while it is active.",
+        ),
+    ] {
+        let request = UnregisterControllerRequest {
+            controller_id,
+            ..Default::default()
+        };
+        let mut frame = frame(ApiKey::UnregisterBroker, 0, 0, &request);
+        frame[4..6].copy_from_slice(&(AddedApi::UnregisterController as i16).to_be_bytes());
+        assert!(client.send(&frame));
+        let response = client.response::<UnregisterBrokerRequest>(0);
+        assert_eq!(
+            (response.error_code, response.error_message),
+            (code, Some(Str::from(message)))
+        );
+    }
+    assert_eq!(
+        client.call(12, &MetadataRequest::default()).brokers.len(),
+        1
+    );
+}
+
+#[test]
+fn directory_of_a_newer_release_is_rejected_unchanged() {
+    for file in [
+        "00000000000000000000.log",
+        "00000000000000000000-0000000000.checkpoint",
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("__cluster_metadata-0");
+        let level = MetadataRecord::from(FeatureLevelRecord {
+            name: "metadata.version".into(),
+            feature_level: 34,
+            ..Default::default()
+        });
+        let mut batch = BatchBuilder::new();
+        batch
+            .push(0, None, Some(&level.to_bytes(0).unwrap()))
+            .unwrap();
+        batch.push(0, None, Some(b"\x01\x7f\0\0")).unwrap();
+        let batch = batch.build();
+        fs::create_dir(&log).unwrap();
+        fs::write(log.join(file), &batch).unwrap();
+        let (status, errors) = failed_start(dir.path(), &[]);
+        assert_eq!(
+            (status.code(), errors.lines().count()),
+            (Some(1), 1),
+            "{errors}"
+        );
+        assert!(
+            errors.contains("level 34") && errors.contains("Kafka 4.4"),
+            "{errors}"
+        );
+        let counts = [dir.path(), &log].map(|it| fs::read_dir(it).unwrap().count());
+        assert_eq!(
+            (counts, fs::read(log.join(file)).unwrap()),
+            ([1, 1], batch.to_vec())
+        );
+    }
+}

@@ -1,0 +1,153 @@
+//! Clusters with a dedicated controller, whose file differs from the brokers'.
+
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use ottla_io::{Clock as _, real};
+use ottla_wire::{
+    ErrorCode,
+    messages::{
+        DescribeProducersRequest, ListOffsetsRequest, MetadataRequest, describe_producers_request,
+        list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
+        metadata_request::MetadataRequestTopic,
+        metadata_response::MetadataResponsePartition,
+    },
+};
+
+use crate::{
+    broker::{Process, command, free_port},
+    cluster::wait_until_unfenced,
+    misconfigured_nodes::TIMEOUT,
+    raw::Raw,
+};
+
+/// Retries `attempt` until it has a result.
+pub(crate) fn until<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
+    let start = Instant::now();
+    loop {
+        if let Some(result) = attempt() {
+            return result;
+        }
+        assert!(start.elapsed() < TIMEOUT, "timed out: {what}");
+        real::run(|io| async move { io.sleep(Duration::from_millis(20)).await }).unwrap();
+    }
+}
+
+/// Starts the controller 9 with the keys `own`, and a broker for each of `files`, from id 1.
+pub(crate) fn start(dir: &Path, own: &[&str], files: &[&[&str]]) -> (Process, Vec<Process>) {
+    let port = free_port();
+    let voters = format!("controller.quorum.voters=9@127.0.0.1:{port}");
+    let common = [
+        voters.as_str(),
+        "controller.listener.names=CONTROLLER",
+        "ottla.cluster.id=separate",
+    ];
+    let listener = format!("listeners=CONTROLLER://127.0.0.1:{port}");
+    let role = ["process.roles=controller", "node.id=9", &listener];
+    let data = dir.join("controller");
+    let child = command(&data, port, &[&common, &role, own].concat()).spawn();
+    let controller = Process::unready(child.unwrap(), &data, port);
+    let brokers: Vec<_> = (1..)
+        .zip(files)
+        .map(|(id, file)| {
+            let (data, id) = (dir.join(format!("broker{id}")), format!("node.id={id}"));
+            let settings = [&common[..], &["process.roles=broker", &id], file].concat();
+            Process::start(&data, free_port(), &settings)
+        })
+        .collect();
+    brokers.iter().for_each(wait_until_unfenced);
+    (controller, brokers)
+}
+
+/// The partitions of a topic, which the broker creates if it is missing.
+fn partitions(broker: &Process, version: i16, topic: &str) -> Vec<MetadataResponsePartition> {
+    let request = MetadataRequest {
+        topics: Some(vec![MetadataRequestTopic {
+            name: Some(topic.into()),
+            ..Default::default()
+        }]),
+        allow_auto_topic_creation: true,
+        ..Default::default()
+    };
+    let mut client = Raw::connect(broker.port);
+    until("the topic's creation", || {
+        let topic = client.call(version, &request).topics.remove(0);
+        (topic.error_code == 0).then_some(topic.partitions)
+    })
+}
+
+#[test]
+fn automatic_topic_takes_the_brokers_defaults_before_the_controllers() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = [
+        "default.replication.factor=2",
+        "num.partitions=3",
+        "min.insync.replicas=2",
+    ];
+    let files: [&[&str]; 3] = [&first, &["num.partitions=1"], &[]];
+    let (_controller, brokers) = start(dir.path(), &["num.partitions=4"], &files);
+    for (broker, name, expected) in [(0, "a", (3, 2)), (1, "b", (1, 1)), (2, "c", (4, 1))] {
+        let created = partitions(&brokers[broker], 12, name);
+        assert_eq!((created.len(), created[0].replica_nodes.len()), expected);
+    }
+    let lowered = "min.insync.replicas=2 in this node's file has no effect";
+    until(lowered, || {
+        brokers[0].errors().contains(lowered).then_some(())
+    });
+    assert!(!brokers[1].errors().contains("min.insync.replicas"));
+}
+
+#[test]
+fn follower_answers_debugging_requests_and_metadata_version_0_omits_it_once_it_is_down() {
+    let dir = tempfile::tempdir().unwrap();
+    let file: &[&str] = &["default.replication.factor=2"];
+    let (_controller, mut brokers) = start(dir.path(), &[], &[file, file]);
+    let leader = partitions(&brokers[0], 12, "t")[0].leader_id;
+    let follower = brokers.remove(usize::from(leader == 1));
+    let mut client = Raw::connect(follower.port);
+    let mut latest = |replica_id| {
+        let request = ListOffsetsRequest {
+            replica_id,
+            topics: vec![ListOffsetsTopic {
+                name: "t".into(),
+                partitions: vec![ListOffsetsPartition {
+                    timestamp: -1,
+                    ..Default::default()
+                }],
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        let listed = client.call(7, &request).topics[0].partitions.remove(0);
+        (ErrorCode::from(listed.error_code), listed.offset)
+    };
+    until("the follower's log", || {
+        (latest(-2) == (ErrorCode::None, 0)).then_some(())
+    });
+    for replica_id in [-1, leader] {
+        assert_eq!(latest(replica_id), (ErrorCode::NotLeaderOrFollower, -1));
+    }
+    let request = DescribeProducersRequest {
+        topics: vec![describe_producers_request::TopicRequest {
+            name: "t".into(),
+            partition_indexes: vec![0],
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    assert_eq!(
+        client.call(0, &request).topics[0].partitions[0].error_code,
+        0
+    );
+
+    assert!(follower.terminate().success());
+    let old = until("the follower's fencing", || {
+        let partition = partitions(&brokers[0], 0, "t").remove(0);
+        (partition.replica_nodes == [leader]).then_some(partition)
+    });
+    assert_eq!(old.error_code, ErrorCode::ReplicaNotAvailable as i16);
+    let new = partitions(&brokers[0], 1, "t").remove(0);
+    assert_eq!((new.error_code, new.replica_nodes.len()), (0, 2));
+}

@@ -1,0 +1,229 @@
+//! Reads a share group's dead letters, and recovers their records. The console uses this too.
+
+use std::{collections::BTreeMap, fmt, ops::Range, str::FromStr, time::Duration};
+
+use ottla_client::{
+    Client, OffsetSpec, TopicPartition,
+    admin::{Admin, AdminError, ConfigResource, ResourceType},
+    consumer::{AutoOffsetReset, Consumer, ConsumerConfig, ConsumerRecord},
+    producer::Record,
+};
+use ottla_core::share::dead_letters::{HEADERS, TOPIC_NAME};
+use ottla_io::real::RealIo;
+
+const POLL_TIMEOUT: Duration = Duration::from_millis(200);
+/// A read fails after this many polls in a row without progress.
+const IDLE_POLLS_MAX: usize = 75;
+/// How far a record's timestamp may be ahead of the broker's clock by default.
+const CLOCK_SKEW_MS: i64 = 3_600_000;
+
+/// The place of a dead letter in its topic, written as `PARTITION:OFFSET`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LetterId {
+    pub partition: i32,
+    pub offset: i64,
+}
+
+impl fmt::Display for LetterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.partition, self.offset)
+    }
+}
+
+impl FromStr for LetterId {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parse = || {
+            let (partition, offset) = text.split_once(':')?;
+            let (partition, offset) = (partition.parse().ok()?, offset.parse().ok()?);
+            (partition >= 0 && (0..i64::MAX).contains(&offset))
+                .then_some(Self { partition, offset })
+        };
+        parse().ok_or("expected PARTITION:OFFSET, such as 0:17")
+    }
+}
+
+/// What the headers of a dead letter say.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeadLetter {
+    pub id: LetterId,
+    /// When it was written, in milliseconds since the Unix epoch.
+    pub timestamp: i64,
+    /// The partition and offset of its record.
+    pub source: TopicPartition,
+    pub offset: i64,
+    pub delivery_count: Option<i16>,
+    pub cause: String,
+}
+
+impl DeadLetter {
+    /// `None` for another group's dead letter, and for any other record.
+    fn parse(record: &ConsumerRecord, expected_group: &str) -> Option<Self> {
+        let [topic, partition, offset, group, count, cause] = HEADERS.map(|name| {
+            let header = record.headers.iter().rfind(|it| it.key == name)?;
+            str::from_utf8(header.value.as_deref()?).ok()
+        });
+        group.filter(|group| *group == expected_group)?;
+        let source = LetterId::from_str(&format!("{}:{}", partition?, offset?)).ok()?;
+        Some(Self {
+            id: LetterId {
+                partition: record.partition,
+                offset: record.offset,
+            },
+            timestamp: record.timestamp,
+            source: TopicPartition::new(topic?, source.partition),
+            offset: source.offset,
+            delivery_count: count.and_then(|it| it.parse().ok()),
+            cause: cause.unwrap_or_default().to_owned(),
+        })
+    }
+}
+
+/// The group's dead-letter topic, if it has one.
+pub async fn topic_of(admin: &Admin<RealIo>, group: &str) -> Result<Option<String>, AdminError> {
+    let resource = ConfigResource {
+        kind: ResourceType::Group,
+        name: group.into(),
+    };
+    let entries = admin.describe_configs(&resource, None).await?;
+    let entry = entries.into_iter().find(|it| it.name == TOPIC_NAME);
+    let name = entry.and_then(|it| it.value).map(|it| it.to_string());
+    Ok(name.filter(|name| !name.is_empty()))
+}
+
+/// Reads the dead letters of one group.
+pub struct Reader {
+    consumer: Consumer<RealIo>,
+    group: String,
+    topic: String,
+}
+
+impl Reader {
+    /// `client` must not create topics.
+    #[must_use]
+    pub fn new(client: Client<RealIo>, group: &str, topic: &str) -> Self {
+        let config = ConsumerConfig {
+            auto_commit: false,
+            // Retention may delete records during a read.
+            auto_offset_reset: AutoOffsetReset::Earliest,
+            fetch_max_wait: POLL_TIMEOUT / 4,
+            ..ConsumerConfig::default()
+        };
+        Self {
+            consumer: Consumer::with_client(client, config),
+            group: group.to_owned(),
+            topic: topic.to_owned(),
+        }
+    }
+
+    /// The dead letters among the `last` records of each of the topic's `partitions`, oldest first.
+    /// Also returns whether there are earlier records.
+    pub async fn list(
+        &mut self,
+        partitions: i32,
+        last: i64,
+    ) -> Result<(Vec<DeadLetter>, bool), String> {
+        let (group, mut letters, mut is_cut) = (self.group.clone(), Vec::new(), false);
+        for index in 0..partitions {
+            let partition = TopicPartition::new(self.topic.as_str(), index);
+            let Range { start, end } = self.bounds(&partition).await?;
+            is_cut |= end - start > last;
+            let collect = |it| letters.extend(DeadLetter::parse(&it, &group));
+            self.scan(&partition, start.max(end - last)..end, collect)
+                .await?;
+        }
+        letters.sort_by_key(|it| (it.timestamp, it.id));
+        Ok((letters, is_cut))
+    }
+
+    /// The dead letter, and its record as it must be produced again. The original is preferred,
+    /// because the copy in a dead letter lacks its headers.
+    pub async fn recover(&mut self, id: LetterId) -> Result<(DeadLetter, Record), String> {
+        let partition = TopicPartition::new(self.topic.as_str(), id.partition);
+        let copy = self.record_at(&partition, id.offset).await?;
+        let found = copy.and_then(|it| Some((DeadLetter::parse(&it, &self.group)?, it)));
+        let (letter, copy) = found.ok_or_else(|| {
+            format!(
+                "{id} of {} is not a dead letter of group {}",
+                self.topic, self.group
+            )
+        })?;
+        let has_copy = copy.key.is_some() || copy.value.is_some();
+        let original = self.record_at(&letter.source, letter.offset).await?;
+        // A topic that was created again has another record at that offset.
+        let original = original.filter(|it| match has_copy {
+            true => (&it.key, &it.value) == (&copy.key, &copy.value),
+            false => it.timestamp <= copy.timestamp.saturating_add(CLOCK_SKEW_MS),
+        });
+        let mut record = Record::to(letter.source.topic.clone()).partition(letter.source.partition);
+        (record.key, record.value, record.headers) = match original {
+            Some(it) => (it.key, it.value, it.headers),
+            None if has_copy => (copy.key, copy.value, Vec::new()),
+            None => {
+                return Err(format!(
+                    "{id} has no copy of its record, and {} no longer has offset {}",
+                    letter.source, letter.offset
+                ));
+            }
+        };
+        Ok((letter, record))
+    }
+
+    async fn record_at(
+        &mut self,
+        partition: &TopicPartition,
+        offset: i64,
+    ) -> Result<Option<ConsumerRecord>, String> {
+        let mut found = None;
+        if self.bounds(partition).await?.contains(&offset) {
+            self.scan(partition, offset..offset + 1, |it| found = Some(it))
+                .await?;
+        }
+        Ok(found)
+    }
+
+    async fn bounds(&self, partition: &TopicPartition) -> Result<Range<i64>, String> {
+        let offset = async |spec| {
+            let requested = BTreeMap::from([(partition.clone(), spec)]);
+            match self
+                .consumer
+                .list_offsets(&requested)
+                .await
+                .remove(partition)
+            {
+                Some(Ok(found)) => Ok(found.offset),
+                Some(Err(error)) => Err(format!("{partition}: {error}")),
+                None => Err(format!("{partition}: the leader returned no offset")),
+            }
+        };
+        Ok(offset(OffsetSpec::Earliest).await?..offset(OffsetSpec::Latest).await?)
+    }
+
+    async fn scan(
+        &mut self,
+        partition: &TopicPartition,
+        offsets: Range<i64>,
+        mut visit: impl FnMut(ConsumerRecord),
+    ) -> Result<(), String> {
+        let failed = |error| format!("{partition}: {error}");
+        self.consumer.assign([partition.clone()]);
+        self.consumer
+            .seek(partition, offsets.start)
+            .map_err(failed)?;
+        let (mut position, mut idle_polls) = (offsets.start, 0);
+        while position < offsets.end {
+            let records = self.consumer.poll(POLL_TIMEOUT).await.map_err(failed)?;
+            let wanted = records
+                .into_iter()
+                .filter(|it| offsets.contains(&it.offset));
+            wanted.for_each(&mut visit);
+            match self.consumer.position(partition).map_err(failed)? {
+                Some(next) if next > position => (position, idle_polls) = (next, 0),
+                _ if idle_polls < IDLE_POLLS_MAX => idle_polls += 1,
+                _ => return Err(format!("{partition}: reading offset {position} timed out")),
+            }
+        }
+        Ok(())
+    }
+}
