@@ -128,7 +128,7 @@ fn unsupported_feature_error_names_the_feature_and_level() {
             latest + 1,
             "levels 7 to 33, as Apache Kafka 4.4 does",
         ),
-        ("unknown.feature", 1, "features of Apache Kafka 4.3"),
+        ("unknown.feature", 1, "features of Apache Kafka 4.4"),
     ] {
         let expected = format!(
             "the cluster runs {name} at level {level}, which this release does not support: it has the {supported}"
