@@ -297,13 +297,13 @@ impl<'a> Target<'a> {
     /// The new `last_known_elr`: the last leader, while the partition is leaderless.
     fn last_known(&self, elr_enabled: bool, change: &PartitionChangeRecord) -> Vec<i32> {
         let current = self.partition;
-        match change.leader {
-            _ if !elr_enabled => Vec::new(),
-            NO_LEADER if current.last_known_elr.is_empty() => {
-                current.leader().into_iter().collect()
-            }
-            leader if leader >= 0 => Vec::new(),
-            _ => current.last_known_elr.to_vec(),
+        match (change.leader, current.leader(), &*current.isr) {
+            (leader, ..) if !elr_enabled || leader >= 0 => Vec::new(),
+            _ if !current.last_known_elr.is_empty() => current.last_known_elr.to_vec(),
+            (NO_LEADER, Some(leader), _) => Vec::from([leader]),
+            // Before ELR was enabled, the last leader stayed in the ISR instead.
+            (_, None, &[leader]) if self.isr.is_empty() => Vec::from([leader]),
+            _ => Vec::new(),
         }
     }
 }
@@ -370,6 +370,17 @@ mod tests {
             .change(None, |id| id != 1, directory);
         let change = change.unwrap();
         assert_eq!((change.leader, change.isr), (NO_LEADER, None));
+    }
+
+    #[test]
+    fn last_leader_from_before_elr_is_remembered_when_it_leaves_the_isr() {
+        let mut partition = PartitionImage::held_by(&[1, 2, 3]);
+        (partition.leader, partition.isr) = (NO_LEADER, Box::new([2]));
+        let mut target = Target::of(&partition).without(2);
+        target.unclean_broker = Some(2);
+        let change = target.change(Some(1), |_| false, directory).unwrap();
+        assert_eq!(change.isr, Some(vec![]));
+        assert_eq!(change.last_known_elr, Some(vec![2]));
     }
 
     #[test]
