@@ -14,8 +14,9 @@ pub(super) struct Case {
     pub(super) violations: Vec<ReportedViolation>,
 }
 
-/// Renders the XML: the seeds in order, then the failures of the fuzz run as a whole.
-pub(super) fn text(cases: &[Case], overall: &[String]) -> String {
+/// Renders the XML: the seeds in order, then the failures of the fuzz run as a whole, each with
+/// its type.
+pub(super) fn text(cases: &[Case], overall: &[(&str, &str)]) -> String {
     let mut cases: Vec<&Case> = cases.iter().collect();
     cases.sort_by_key(|case| case.seed);
     let failed = cases.iter().filter(|case| !case.violations.is_empty());
@@ -45,9 +46,9 @@ pub(super) fn text(cases: &[Case], overall: &[String]) -> String {
             }
         }
     }
-    for message in overall {
+    for (kind, message) in overall {
         text.push_str("  <testcase classname=\"fuzz\" name=\"all seeds\"");
-        failure(&mut text, "marks", message, message);
+        failure(&mut text, kind, message, message);
     }
     text.push_str("</testsuite>\n");
     text

@@ -34,12 +34,10 @@ impl Outputs {
                 .map_err(|error| format!("{}: {error}", file.display())),
             None => Ok(()),
         };
-        let mut problems = problems.to_vec();
-        problems.extend(
-            totals
-                .unfinished
-                .then(|| "the campaign has not finished".to_owned()),
-        );
+        let unfinished = ("unfinished", "the campaign has not finished");
+        let problems: Vec<_> = (problems.iter().map(|it| ("marks", it.as_str())))
+            .chain(totals.unfinished.then_some(unfinished))
+            .collect();
         let report = write(&self.report, &|| totals.to_json());
         write(&self.junit, &|| junit::text(cases, &problems)).and(report)
     }

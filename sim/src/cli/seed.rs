@@ -24,7 +24,17 @@ pub(super) struct Arguments {
     events: bool,
 }
 
+/// Ends this process when the thread that waits for it ends, so that no run outlives its campaign.
+fn end_with_parent() {
+    #[cfg(all(madsim, target_os = "linux"))]
+    // SAFETY: this option takes a signal number, and accesses no memory.
+    unsafe {
+        libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong);
+    }
+}
+
 pub(super) fn seed(arguments: &Arguments) -> CommandResult {
+    end_with_parent();
     let seed = arguments.seed;
     let scenario = match &arguments.file {
         None => source::generated(seed, arguments.cluster).scenario,

@@ -259,7 +259,7 @@ fn killed_campaign_leaves_its_results_and_does_not_pass() {
     fuzz.wait().unwrap();
     let report: Value = serde_json::from_str(&read("r")).unwrap();
     assert!(report["passed"].as_u64() > Some(0));
-    assert!(read("j").contains("has not finished") && read("j").ends_with("</testsuite>\n"));
+    assert!(read("j").contains("type=\"unfinished\"") && read("j").ends_with("</testsuite>\n"));
     assert_eq!(dir.sim(&["marks", "r"]).0, Some(1));
 }
 
