@@ -32,13 +32,9 @@ fn decode(bytes: &[u8]) -> Option<Timestamp> {
     (encode(time) == bytes).then_some(time)
 }
 
-/// When the node last ran. Kafka and earlier releases show that by the files that they replace.
-async fn last_run<D: Disk>(disk: &D, log_dir: &Path) -> Option<Timestamp> {
+/// When Kafka or an earlier release last ran, which the files that they replace show.
+async fn estimate_last_run<D: Disk>(disk: &D, log_dir: &Path) -> Option<Timestamp> {
     let dir = log_dir.join(METADATA_PARTITION_DIR);
-    let stored = disk.read(&dir.join(FILE_NAME)).await;
-    if let Some(time) = stored.ok().and_then(|it| decode(&it)) {
-        return Some(time);
-    }
     let mut born = 0;
     for path in [
         dir.join("quorum-state"),
@@ -54,6 +50,8 @@ async fn last_run<D: Disk>(disk: &D, log_dir: &Path) -> Option<Timestamp> {
 pub(crate) struct ClockFile<I> {
     io: I,
     path: PathBuf,
+    /// Whether no earlier run has stored the file, as in a directory of Kafka.
+    pub(crate) is_new: bool,
     is_synchronized: fn() -> bool,
     last_run: Option<Timestamp>,
 }
@@ -71,14 +69,20 @@ impl<I: Io> ClockFile<I> {
 
     async fn resume(io: &I, log_dir: &Path, is_synchronized: fn() -> bool) -> Option<Self> {
         let clock = io.expiry_clock()?;
-        let last_run = last_run(io.disk(), log_dir).await;
+        let path = log_dir.join(METADATA_PARTITION_DIR).join(FILE_NAME);
+        let stored = io.disk().read(&path).await.ok().and_then(|it| decode(&it));
+        let last_run = match stored {
+            Some(time) => Some(time),
+            None => estimate_last_run(io.disk(), log_dir).await,
+        };
         if let Some(last) = last_run {
             clock.resume(io.now(), last);
             clock.review(io.now(), is_synchronized);
         }
         Some(Self {
             io: io.clone(),
-            path: log_dir.join(METADATA_PARTITION_DIR).join(FILE_NAME),
+            path,
+            is_new: stored.is_none(),
             is_synchronized,
             last_run,
         })
@@ -167,7 +171,9 @@ mod tests {
             for check in checks {
                 let file = ClockFile::resume(&io, &log_dir, check).await.unwrap();
                 file.write().await;
-                assert_eq!(last_run(disk, &log_dir).await.unwrap() < tomorrow, check());
+                let stored = disk.read(&dir.join(FILE_NAME)).await.unwrap();
+                assert_eq!(decode(&stored).unwrap() < tomorrow, check());
+                assert!(!file.is_new);
             }
         };
         real::run(test).unwrap();

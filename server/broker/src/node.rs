@@ -352,11 +352,13 @@ async fn open_storage<I: Io>(
     io: &I,
     settings: &BrokerSettings,
 ) -> Result<(Storage<I>, Option<ClockFile<I>>), StartError> {
-    let checked =
-        crate::metadata::newer_release::check_levels(io, &settings.metadata.metadata_log_dir);
-    checked.await.map_err(crate::metadata::StartError::from)?;
     restored::check_device(io, settings).await?;
     let clock = ClockFile::open(io, &settings.metadata).await;
+    if clock.as_ref().is_some_and(|it| it.is_new) {
+        let directory = &settings.metadata.metadata_log_dir;
+        let checked = metadata::newer_release::check_levels(io, directory).await;
+        checked.map_err(metadata::StartError::from)?;
+    }
     let storage = Storage::open(io.clone(), settings.storage.clone()).await;
     let storage = storage.map_err(|error| explain(error, &settings.metadata))?;
     // The node must start on a full disk, to free space.
