@@ -32,6 +32,8 @@ const screenshot = (name) => page.screenshot({ path: path.join(directory, `${nam
 
 async function openTopic() {
   await open('Topics')
+  // The previous page may link to the topic too.
+  await page.getByRole('heading', { name: 'Topics', exact: true }).waitFor()
   await link('orders').click()
 }
 

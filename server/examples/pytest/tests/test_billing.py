@@ -5,7 +5,7 @@ import time
 
 import billing
 import pytest
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
 ORDERS = 150
 
@@ -21,6 +21,16 @@ def place_orders(cluster):
     assert producer.flush(60) == 0
 
 
+def is_finished(consumer):
+    try:
+        return consumer.committed([TopicPartition("orders", 0)], 60)[0].offset >= ORDERS
+    except KafkaException as error:
+        # librdkafka does not retry this call while the group's coordinator starts.
+        if error.args[0].code() != KafkaError.NOT_COORDINATOR:
+            raise
+        return False
+
+
 def run_billing(cluster, step):
     """Runs the application until it has committed every order, and returns those that it billed."""
     billed, deadline = set(), time.monotonic() + 120
@@ -32,7 +42,7 @@ def run_billing(cluster, step):
     settings = {"group.id": "billing", "enable.auto.commit": False, "auto.offset.reset": "earliest", "fetch.wait.max.ms": 10}
     with contextlib.closing(Consumer({"bootstrap.servers": cluster.bootstrap, **settings})) as consumer:
         consumer.subscribe(["orders"])
-        while consumer.committed([TopicPartition("orders", 0)], 60)[0].offset < ORDERS:
+        while not is_finished(consumer):
             assert time.monotonic() < deadline, "the application is stuck"
             step(consumer, bill)
     return billed
