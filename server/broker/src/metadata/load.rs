@@ -353,11 +353,14 @@ pub(super) async fn load_bootstrap<I: Io>(
     io: &I,
     directory: &Path,
 ) -> Result<Vec<MetadataRecord>, LoadError> {
-    // `load_snapshot` deals with a damaged snapshot.
+    let records = read_records(io, directory.join(BOOTSTRAP)).await?;
+    if !records.is_empty() {
+        return Ok(records);
+    }
     match read_records(io, first_snapshot(directory)).await {
-        Ok(records) if !records.is_empty() => Ok(records),
-        Err(error @ LoadError::Io { .. }) => Err(error),
-        _ => read_records(io, directory.join(BOOTSTRAP)).await,
+        // `load_snapshot` deals with a damaged snapshot.
+        Err(LoadError::Damaged { .. }) => Ok(records),
+        result => result,
     }
 }
 
