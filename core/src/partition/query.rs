@@ -298,7 +298,9 @@ impl Partition {
     pub fn is_leadership_confirmed_since(&self, then: Instant) -> Result<bool, QueryError> {
         self.check_online()?;
         self.check_readable(None)?;
-        Ok(self.replication.is_leadership_confirmed_since(then))
+        let may_be_deposed_uncleanly = self.config.consent.allows_unclean_elections
+            && self.replication.not_heard_since(then).next().is_some();
+        Ok(!may_be_deposed_uncleanly && self.replication.is_leadership_confirmed_since(then))
     }
 
     /// Whether a log with end offset `end` and last epoch `last_epoch` is a prefix of this log.

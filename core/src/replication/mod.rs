@@ -214,8 +214,14 @@ impl Replication {
     /// may be elected.
     #[must_use]
     pub fn is_leadership_confirmed_since(&self, then: Instant) -> bool {
-        let mut others = self.replicas.iter().filter(|r| r.counts && r.id != self.me);
-        !self.frozen && others.all(|r| r.durable_end.is_some() && r.fetch_sent_after > then)
+        !self.frozen && self.not_heard_since(then).all(|r| !r.counts)
+    }
+
+    /// The other replicas that have sent no fetch in this epoch after `then`.
+    pub(crate) fn not_heard_since(&self, then: Instant) -> impl Iterator<Item = &Replica> {
+        let is_heard = move |r: &Replica| r.durable_end.is_some() && r.fetch_sent_after > then;
+        let others = self.replicas.iter().filter(|r| r.id != self.me);
+        others.filter(move |r| !is_heard(r))
     }
 
     /// Makes this node the leader of `epoch`. `members` lists all replicas, each with whether it

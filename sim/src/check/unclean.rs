@@ -113,10 +113,6 @@ impl<'a> Exemptions<'a, '_> {
                         && next.is_some_and(|commit| commit.0 == partition && commit.1 <= it.end)
                 });
             }
-            // The deposed leader reports its own end until it learns of the election.
-            E::EndFound { offset, .. } if self.of_records => {
-                return elections.any(|it| it.index < index && it.end == *offset);
-            }
             E::Acknowledged { record, offset, .. } => (record, offset.unwrap_or(i64::MAX)),
             E::Read {
                 offset,
@@ -222,41 +218,6 @@ mod tests {
             violated(&[election(0, 0), E::Stuck(String::new())]),
             ["stuck_operation"]
         );
-    }
-
-    #[test]
-    fn only_the_end_of_the_deposed_leader_may_be_stale() {
-        let is_stale = |offset| {
-            let partition = || topic_partition(0);
-            let (by, took) = (1, 0);
-            let work = [
-                E::UncleanElection {
-                    partition: partition(),
-                    offset: 0,
-                    end: 1,
-                },
-                E::Sent {
-                    record: record(2),
-                    partition: partition(),
-                    timestamp: 0,
-                },
-                acknowledged(2, 2),
-                E::EndAsked {
-                    partition: partition(),
-                    by,
-                },
-                E::EndFound {
-                    partition: partition(),
-                    by,
-                    offset,
-                    took,
-                },
-            ];
-            let work = [&work[..], &log(&[0, 1, 2])].concat();
-            let violations = check(&History::new(&work));
-            (violations.iter()).any(|it| it.invariant == "stale_end_offset")
-        };
-        assert_eq!([0, 1, 2, 3].map(is_stale), [true, false, true, false]);
     }
 
     #[test]

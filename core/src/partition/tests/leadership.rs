@@ -193,6 +193,22 @@ fn only_replica_needs_no_confirmation() {
 }
 
 #[test]
+fn unclean_elections_make_every_replica_a_possible_successor() {
+    for allows_unclean_elections in [false, true] {
+        let mut leader = Leader::new();
+        leader.partition.config.consent.allows_unclean_elections = allows_unclean_elections;
+        let (mut check, mut leased) = (leader.begin(false), leader.begin(true));
+        let later = leader.pass(TICK);
+        leader.on_fetch(2, later);
+        assert_eq!(leader.poll(&mut check), Ok(!allows_unclean_elections));
+        leader.confirmed_until = later;
+        assert_eq!(leader.poll(&mut leased), Ok(true));
+        leader.on_fetch(3, later);
+        assert_eq!(leader.poll(&mut check), Ok(true));
+    }
+}
+
+#[test]
 fn confirmation_does_not_complete_a_check_from_an_earlier_epoch() {
     let mut leader = Leader::new();
     let mut check = LeadershipCheck::new(leader.now.monotonic, true, None);
