@@ -195,8 +195,10 @@ impl Harness {
             }
         }
         let servers = down.iter().map(|(_, server, _)| *server);
+        // A clean shutdown leaves no journal to remove.
+        let needs_crash = (fault.with.files.as_ref()).is_some_and(|it| it.ends_with(JOURNAL_FILE));
         match random.index(5) {
-            0 => drop(join_all(servers.map(|it| self.stop_server(it))).await),
+            0 if !needs_crash => drop(join_all(servers.map(|it| self.stop_server(it))).await),
             1 => servers.for_each(Server::kill),
             _ => servers.for_each(Server::lose_power),
         }
