@@ -104,8 +104,8 @@ pub struct Destination {
 }
 
 impl Destination {
-    /// Whoever configures a group needs no right on this topic. The prefix and the topic's own key
-    /// are therefore checked before every write.
+    /// A user who configures a group needs no right on this topic. The prefix and the topic's own
+    /// key are therefore checked before every write.
     pub fn of(
         image: &MetadataImage,
         layers: &Layers<'_>,
