@@ -38,6 +38,7 @@ mod lost_replicas;
 mod manual;
 mod membership;
 mod misconfigured_nodes;
+mod pipelining;
 mod placement;
 mod raw;
 mod recorder;

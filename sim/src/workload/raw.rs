@@ -417,7 +417,7 @@ impl RawClient {
     }
 
     /// Pipelines a fetch at the log end, which may block for `wait`, followed by `count`
-    /// ListOffsets requests. Returns the expected and actual correlation id of each response.
+    /// Metadata requests. Returns the expected and actual correlation id of each response.
     pub async fn pipeline_requests(
         &mut self,
         partition: &TopicPartition,
@@ -426,13 +426,16 @@ impl RawClient {
     ) -> Result<Vec<(i32, i32)>, RawError> {
         let (end, _) = self.list_offset(partition, LATEST).await?;
         let fetch = fetch_request(partition, end, wait);
-        let look_up = list_request(partition, EARLIEST);
+        let look_up = MetadataRequest {
+            topics: Some(Vec::new()),
+            ..MetadataRequest::default()
+        };
         let io = self.io.clone();
         let ids = async {
             let first = self.send(&fetch, FETCH_VERSION).await?;
             let mut last = first;
             for _ in 0..count {
-                last = self.send(&look_up, LIST_OFFSETS_VERSION).await?;
+                last = self.send(&look_up, METADATA_VERSION).await?;
             }
             let mut ids = Vec::new();
             for expected in first..=last {

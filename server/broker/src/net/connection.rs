@@ -3,7 +3,8 @@
 //! The task polls a request's future as soon as its frame is complete, in arrival order. Steps that
 //! must be ordered, such as assigning offsets, happen in that first poll. Pipelined requests then
 //! overlap, and each response waits in a queue for the earlier ones. A large request runs on
-//! another thread instead, so the next request starts only after it has completed.
+//! another thread instead, so the next request starts only after it has completed. [`order`] has
+//! the other requests that do not overlap.
 //!
 //! The task stops reading while the connection has too many requests in flight or too many unsent
 //! bytes, or while the broker's request memory is exhausted. TCP then applies back-pressure to the
@@ -15,6 +16,7 @@
 //! and one wake-up does all available work.
 
 mod deadlines;
+mod order;
 
 use std::{
     collections::VecDeque,
@@ -36,6 +38,7 @@ use ottla_core::{
 use ottla_io::{Io, Stream};
 use ottla_wire::messages::ApiKey;
 
+use self::order::must_wait;
 use super::{
     authentication::SaslPhase,
     close_reason::CloseReason,
@@ -342,16 +345,8 @@ impl<I: Io, S: Stream> Connection<I, S> {
         }
         match buffered {
             Buffered::Whole { len } => {
-                // A fetch response can be large, so only one is built at a time, as in Kafka.
-                if self.frames.api_key() == Some(ApiKey::Fetch.code())
-                    && self.slots.iter().any(|slot| slot.api == ApiKey::Fetch)
-                {
-                    return Ok(false);
-                }
-                // The timeout of a re-authentication must not run behind a long poll.
-                if self.frames.api_key() == Some(ApiKey::SaslHandshake.code())
-                    && !self.slots.is_empty()
-                {
+                let next = self.frames.api_key();
+                if self.slots.iter().any(|slot| must_wait(next, slot.api)) {
                     return Ok(false);
                 }
                 if self.slots.back().is_some_and(|slot| slot.is_large) || self.is_muted(cx) {
