@@ -50,8 +50,6 @@ async fn estimate_last_run<D: Disk>(disk: &D, log_dir: &Path) -> Option<Timestam
 pub(crate) struct ClockFile<I> {
     io: I,
     path: PathBuf,
-    /// Whether no earlier run has stored the file, as in a directory of Kafka.
-    pub(crate) is_new: bool,
     is_synchronized: fn() -> bool,
     last_run: Option<Timestamp>,
 }
@@ -82,7 +80,6 @@ impl<I: Io> ClockFile<I> {
         Some(Self {
             io: io.clone(),
             path,
-            is_new: stored.is_none(),
             is_synchronized,
             last_run,
         })
@@ -173,7 +170,6 @@ mod tests {
                 file.write().await;
                 let stored = disk.read(&dir.join(FILE_NAME)).await.unwrap();
                 assert_eq!(decode(&stored).unwrap() < tomorrow, check());
-                assert!(!file.is_new);
             }
         };
         real::run(test).unwrap();

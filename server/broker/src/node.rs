@@ -354,7 +354,7 @@ async fn open_storage<I: Io>(
 ) -> Result<(Storage<I>, Option<ClockFile<I>>), StartError> {
     restored::check_device(io, settings).await?;
     let clock = ClockFile::open(io, &settings.metadata).await;
-    if clock.as_ref().is_some_and(|it| it.is_new) {
+    if clock.is_some() {
         let directory = &settings.metadata.metadata_log_dir;
         let checked = metadata::newer_release::check_levels(io, directory).await;
         checked.map_err(metadata::StartError::from)?;

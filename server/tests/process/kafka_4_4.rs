@@ -15,6 +15,7 @@ use ottla_wire::{
 
 use crate::{
     broker::failed_start,
+    dev::eventually,
     raw::{Raw, frame},
     separate_roles::start,
 };
@@ -95,9 +96,10 @@ fn broker_serves_the_new_versions_and_forwards_an_unregistration() {
 
 #[test]
 fn directory_of_a_newer_release_is_rejected_unchanged() {
-    for file in [
-        "00000000000000000000.log",
-        "00000000000000000000-0000000000.checkpoint",
+    for (file, was_handed_back) in [
+        ("00000000000000000000.log", false),
+        ("00000000000000000000.log", true),
+        ("00000000000000000000-0000000000.checkpoint", false),
     ] {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("__cluster_metadata-0");
@@ -114,6 +116,17 @@ fn directory_of_a_newer_release_is_rejected_unchanged() {
         let batch = batch.build();
         fs::create_dir(&log).unwrap();
         fs::write(log.join(file), &batch).unwrap();
+        if was_handed_back {
+            let (own, kafkas) = (log.join("ottla-clock"), log.join("quorum-state"));
+            let born = |path| fs::metadata(path).unwrap().created().unwrap();
+            fs::write(&own, "").unwrap();
+            eventually("Kafka's file is the newer one", || {
+                let _ = fs::remove_file(&kafkas);
+                fs::write(&kafkas, "").unwrap();
+                born(&kafkas) > born(&own)
+            });
+        }
+        let files = fs::read_dir(&log).unwrap().count();
         let (status, errors) = failed_start(dir.path(), &[]);
         assert_eq!(
             (status.code(), errors.lines().count()),
@@ -127,7 +140,7 @@ fn directory_of_a_newer_release_is_rejected_unchanged() {
         let counts = [dir.path(), &log].map(|it| fs::read_dir(it).unwrap().count());
         assert_eq!(
             (counts, fs::read(log.join(file)).unwrap()),
-            ([1, 1], batch.to_vec())
+            ([1, files], batch.to_vec())
         );
     }
 }

@@ -14,12 +14,23 @@ use crate::quorum::{
 /// A larger file is not read into memory. The replay of the log checks its levels.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
-/// Checks the last level of each feature in a metadata directory on which Ottla has never run. Any
-/// other fault is left to the regular start.
+/// Whether Kafka may have run on the metadata directory `dir` since Ottla last did. Both replace
+/// `quorum-state` at an election, and Ottla then replaces a file of its own.
+async fn may_be_from_kafka<D: Disk>(disk: &D, dir: &Path) -> bool {
+    let born = async |name| disk.identity(&dir.join(name)).await.ok().map(|it| it >> 64);
+    let own = born("ottla-clock").await.max(born("ottla-committed").await);
+    own.is_none() || born("quorum-state").await > own
+}
+
+/// Checks the last level of each feature in a metadata directory of Kafka. Any other fault is left
+/// to the regular start.
 pub(crate) async fn check_levels<I: Io>(io: &I, directory: &Path) -> Result<(), LoadError> {
     let dir = directory.join(METADATA_PARTITION_DIR);
+    if !may_be_from_kafka(io.disk(), &dir).await {
+        return Ok(());
+    }
     let mut entries = io.disk().list(&dir).await.unwrap_or_default();
-    if entries.is_empty() || entries.iter().any(|it| it.name.starts_with("ottla-")) {
+    if entries.is_empty() {
         return Ok(());
     }
     entries.retain(|it| it.len <= FILE_BYTES_MAX);
