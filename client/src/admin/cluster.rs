@@ -6,8 +6,8 @@ use ottla_io::Io;
 use ottla_wire::{
     Str, Uuid,
     messages::{
-        AlterReplicaLogDirsRequest, DescribeClusterRequest, DescribeLogDirsRequest,
-        DescribeQuorumRequest,
+        AlterReplicaLogDirsRequest, ApiVersionsRequest, DescribeClusterRequest,
+        DescribeLogDirsRequest, DescribeQuorumRequest,
         alter_replica_log_dirs_request::{AlterReplicaLogDir, AlterReplicaLogDirTopic},
         describe_log_dirs_response::DescribeLogDirsResult,
         describe_quorum_request::{PartitionData, TopicData},
@@ -136,6 +136,22 @@ impl<I: Io> Admin<I> {
     /// Returns the leader of the metadata quorum and the progress of each replica.
     pub async fn describe_quorum(&self) -> Result<QuorumDescription, AdminError> {
         Ok(self.describe_quorum_with_listeners().await?.0)
+    }
+
+    /// The cluster's finalized level of a feature, such as `share.version`, or 0 if it has none.
+    pub async fn feature_level(&self, name: &str) -> Result<i16, AdminError> {
+        let request = |_| ApiVersionsRequest {
+            client_software_name: Str::from_static("ottla-client"),
+            client_software_version: Str::from_static(env!("CARGO_PKG_VERSION")),
+            ..Default::default()
+        };
+        let (_, response) = self.call_any_broker(request).await?;
+        BrokerError::check(response.error_code, None)?;
+        let feature = response
+            .finalized_features
+            .iter()
+            .find(|it| it.name == name);
+        Ok(feature.map_or(0, |it| it.max_version_level))
     }
 
     /// Like [`Admin::describe_quorum`], with the first listener of each voter by node ID. Brokers

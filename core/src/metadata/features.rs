@@ -37,7 +37,7 @@ pub(crate) const CIDR_METADATA_VERSION_MIN: i16 = 32;
 /// The first `metadata.version` in which a controller can be unregistered: 4.4-IV2 (KIP-1312).
 pub(crate) const UNREGISTRATION_METADATA_VERSION_MIN: i16 = 33;
 /// The first `share.version` with dead-letter topics (KIP-1191).
-pub(crate) const DEAD_LETTER_SHARE_VERSION_MIN: i16 = 2;
+pub const DEAD_LETTER_SHARE_VERSION_MIN: i16 = 2;
 /// The first `metadata.version` of Kafka 4.4: 4.4-IV0.
 pub(crate) const KAFKA_4_4: i16 = 31;
 

@@ -17,6 +17,7 @@ use ottla_wire::{
     records::{BatchBuilder, RecordHeader},
 };
 
+use super::ShareKey;
 use crate::{
     config::{Layers, Value},
     metadata::{
@@ -46,6 +47,10 @@ pub const HEADERS: [&str; 6] = [
     "__dlq.errors.message",
 ];
 
+/// The last header of a dead letter without a copy of its record. Kafka lacks it, so that its dead
+/// letters of a deleted topic point at the records of the next topic of that name.
+pub const TOPIC_ID_HEADER: &str = "ottla.topic.id";
+
 /// Consecutive records that a group has given up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Undeliverable {
@@ -68,6 +73,13 @@ fn group_value<'a>(image: &'a MetadataImage, group: &Str, key: &str) -> Option<&
 pub fn topic_of<'a>(image: &'a MetadataImage, group: &Str) -> Option<&'a str> {
     let name = group_value(image, group, TOPIC_NAME).filter(|name| !name.is_empty())?;
     (image.feature(SHARE_VERSION) >= DEAD_LETTER_SHARE_VERSION_MIN).then_some(name)
+}
+
+/// Whether the group names a dead-letter topic that the cluster's `share.version` rules out.
+#[must_use]
+pub fn lacks_feature(image: &MetadataImage, group: &Str) -> bool {
+    let name = group_value(image, group, TOPIC_NAME);
+    name.is_some_and(|name| !name.is_empty()) && topic_of(image, group).is_none()
 }
 
 /// Why a group's dead letters cannot be written now. Their records keep waiting.
@@ -157,8 +169,8 @@ pub type Contents<'a> = (Option<&'a [u8]>, Option<&'a [u8]>);
 #[derive(Debug)]
 pub struct LetterBatch {
     builder: BatchBuilder,
-    /// The values of the headers for the topic, the partition and the group.
-    origin: [String; 3],
+    /// The values of the headers for the topic, its id, the partition and the group.
+    origin: [String; 4],
     now: Timestamp,
     bytes_max: usize,
     written: Vec<Range<i64>>,
@@ -166,14 +178,15 @@ pub struct LetterBatch {
 
 impl LetterBatch {
     #[must_use]
-    pub fn new(
-        (topic, partition, group): (&str, i32, &str),
-        now: Timestamp,
-        bytes_max: usize,
-    ) -> Self {
+    pub fn new((topic, key): (&str, &ShareKey), now: Timestamp, bytes_max: usize) -> Self {
         Self {
             builder: BatchBuilder::new(),
-            origin: [topic.into(), partition.to_string(), group.into()],
+            origin: [
+                topic.into(),
+                key.topic_id.to_string(),
+                key.partition.to_string(),
+                key.group.to_string(),
+            ],
             now,
             bytes_max,
             written: Vec::new(),
@@ -187,23 +200,27 @@ impl LetterBatch {
             true => "Offset rejected by client.",
             false => "Offset delivery count exceeded the threshold.",
         };
-        let [topic, partition, group] = &self.origin;
+        let [topic, id, partition, group] = &self.origin;
         let (at, count) = (offset.to_string(), records.delivery_count.to_string());
-        let values: [&str; 6] = [topic, partition, &at, group, &count, cause];
-        let headers: [RecordHeader<'_>; 6] = core::array::from_fn(|index| RecordHeader {
-            key: HEADERS[index].as_bytes(),
+        let values: [&str; 7] = [topic, partition, &at, group, &count, cause, id];
+        let all: [RecordHeader<'_>; 7] = core::array::from_fn(|index| RecordHeader {
+            key: HEADERS.get(index).unwrap_or(&TOPIC_ID_HEADER).as_bytes(),
             value: Some(values[index].as_bytes()),
         });
-        let fits = self.builder.size_with(contents.0, contents.1, &headers) <= self.bytes_max;
-        let (key, value) = match (fits, self.builder.is_empty()) {
-            (true, _) => contents,
-            (false, true) => (None, None),
+        let headers = match contents {
+            (None, None) => &all[..],
+            _ => &all[..HEADERS.len()],
+        };
+        let fits = self.builder.size_with(contents.0, contents.1, headers) <= self.bytes_max;
+        let ((key, value), headers) = match (fits, self.builder.is_empty()) {
+            (true, _) => (contents, headers),
+            (false, true) => ((None, None), &all[..]),
             (false, false) => return false,
         };
         let next = self.builder.next_offset();
         if self
             .builder
-            .push_at(next, self.now.0, key, value, &headers)
+            .push_at(next, self.now.0, key, value, headers)
             .is_err()
         {
             return false;

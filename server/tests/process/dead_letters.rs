@@ -8,6 +8,7 @@ use std::{
 
 use ottla_client::{
     admin::{Admin, ConfigAlteration, ConfigResource, ResourceType},
+    producer::{Producer, Record},
     share::{Outcome, ShareConsumer},
 };
 use ottla_io::real;
@@ -132,4 +133,51 @@ fn rejected_record_waits_across_a_kill_until_its_topic_is_usable_and_can_be_sent
     let sent = ottla(&broker, "group resend workers 0:1 0:1 --yes", "").unwrap();
     assert!(sent.ends_with("sent 0:1 to jobs-0 at offset 4\n"), "{sent}");
     assert_eq!(consume_until(&broker, "bad2"), ["bad2"]);
+
+    // The new topic's records are older than the dead letters, as after a backfill.
+    ottla(&broker, "topic delete jobs", "").unwrap();
+    ottla(&broker, "topic create jobs", "").unwrap();
+    let address = broker.address();
+    let backfill = real::run(|io| async move {
+        let producer = Producer::builder(io, [&address]).build().unwrap();
+        for _ in 0..3 {
+            let record = Record::to("jobs")
+                .value("other")
+                .timestamp(1_700_000_000_000);
+            producer.send(record).await.unwrap();
+        }
+    });
+    backfill.unwrap();
+    let error = ottla(&broker, "group resend workers 0:0 --yes", "").unwrap_err();
+    assert!(error.contains("no longer has that record"), "{error}");
+}
+
+#[test]
+fn aborted_record_is_not_sent_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Process::start(&dir.path().join("data"), free_port(), &KEYS);
+    let create = "topic create dlq.jobs -c errors.deadletterqueue.group.enable=true";
+    ottla(&broker, create, "").unwrap();
+    ottla(&broker, "topic create jobs", "").unwrap();
+    let address = broker.address();
+    let aborted = real::run(|io| async move {
+        let builder = Producer::builder(io, [&address]);
+        let mut producer = builder
+            .transactional("t", Duration::from_secs(60))
+            .await
+            .unwrap();
+        producer
+            .send(Record::to("jobs").value("bad"))
+            .await
+            .unwrap();
+        producer.abort().await.unwrap();
+    });
+    aborted.unwrap();
+    assert_eq!(consume_until(&broker, "bad"), ["bad"]);
+    until("the dead letter", || {
+        let listed = ottla(&broker, "group dead-letters workers", "").unwrap();
+        listed.contains("0:0").then_some(())
+    });
+    let error = ottla(&broker, "group resend workers 0:0 --yes", "").unwrap_err();
+    assert!(error.contains("the record of 0:0 is aborted"), "{error}");
 }

@@ -3,19 +3,17 @@
 use std::{collections::BTreeMap, fmt, ops::Range, str::FromStr, time::Duration};
 
 use ottla_client::{
-    Client, OffsetSpec, TopicPartition,
+    Client, IsolationLevel, OffsetSpec, TopicPartition,
     admin::{Admin, AdminError, ConfigResource, ResourceType},
     consumer::{AutoOffsetReset, Consumer, ConsumerConfig, ConsumerRecord},
     producer::Record,
 };
-use ottla_core::share::dead_letters::{HEADERS, TOPIC_NAME};
+use ottla_core::share::dead_letters::{HEADERS, TOPIC_ID_HEADER, TOPIC_NAME};
 use ottla_io::real::RealIo;
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// A read fails after this many polls in a row without progress.
 const IDLE_POLLS_MAX: usize = 75;
-/// How far a record's timestamp may be ahead of the broker's clock by default.
-const CLOCK_SKEW_MS: i64 = 3_600_000;
 
 /// The place of a dead letter in its topic, written as `PARTITION:OFFSET`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,24 +92,26 @@ pub async fn topic_of(admin: &Admin<RealIo>, group: &str) -> Result<Option<Strin
 
 /// Reads the dead letters of one group.
 pub struct Reader {
-    consumer: Consumer<RealIo>,
+    admin: Admin<RealIo>,
+    all: Cursor,
+    committed: Cursor,
     group: String,
     topic: String,
+}
+
+/// Reads ranges of offsets, at one isolation level.
+struct Cursor {
+    consumer: Consumer<RealIo>,
 }
 
 impl Reader {
     /// `client` must not create topics.
     #[must_use]
     pub fn new(client: Client<RealIo>, group: &str, topic: &str) -> Self {
-        let config = ConsumerConfig {
-            auto_commit: false,
-            // Retention may delete records during a read.
-            auto_offset_reset: AutoOffsetReset::Earliest,
-            fetch_max_wait: POLL_TIMEOUT / 4,
-            ..ConsumerConfig::default()
-        };
         Self {
-            consumer: Consumer::with_client(client, config),
+            all: Cursor::new(client.clone(), IsolationLevel::ReadUncommitted),
+            committed: Cursor::new(client.clone(), IsolationLevel::ReadCommitted),
+            admin: Admin::with_client(client),
             group: group.to_owned(),
             topic: topic.to_owned(),
         }
@@ -127,10 +127,11 @@ impl Reader {
         let (group, mut letters, mut is_cut) = (self.group.clone(), Vec::new(), false);
         for index in 0..partitions {
             let partition = TopicPartition::new(self.topic.as_str(), index);
-            let Range { start, end } = self.bounds(&partition).await?;
+            let Range { start, end } = self.all.bounds(&partition).await?;
             is_cut |= end - start > last;
             let collect = |it| letters.extend(DeadLetter::parse(&it, &group));
-            self.scan(&partition, start.max(end - last)..end, collect)
+            self.all
+                .scan(&partition, start.max(end - last)..end, collect)
                 .await?;
         }
         letters.sort_by_key(|it| (it.timestamp, it.id));
@@ -141,7 +142,7 @@ impl Reader {
     /// because the copy in a dead letter lacks its headers.
     pub async fn recover(&mut self, id: LetterId) -> Result<(DeadLetter, Record), String> {
         let partition = TopicPartition::new(self.topic.as_str(), id.partition);
-        let copy = self.record_at(&partition, id.offset).await?;
+        let copy = self.all.record_at(&partition, id.offset).await?;
         let found = copy.and_then(|it| Some((DeadLetter::parse(&it, &self.group)?, it)));
         let (letter, copy) = found.ok_or_else(|| {
             format!(
@@ -150,24 +151,67 @@ impl Reader {
             )
         })?;
         let has_copy = copy.key.is_some() || copy.value.is_some();
-        let original = self.record_at(&letter.source, letter.offset).await?;
-        // A topic that was created again has another record at that offset.
-        let original = original.filter(|it| match has_copy {
-            true => (&it.key, &it.value) == (&copy.key, &copy.value),
-            false => it.timestamp <= copy.timestamp.saturating_add(CLOCK_SKEW_MS),
-        });
+        let original = self.original(&letter, &copy).await?;
         let mut record = Record::to(letter.source.topic.clone()).partition(letter.source.partition);
         (record.key, record.value, record.headers) = match original {
             Some(it) => (it.key, it.value, it.headers),
             None if has_copy => (copy.key, copy.value, Vec::new()),
             None => {
                 return Err(format!(
-                    "{id} has no copy of its record, and {} no longer has offset {}",
+                    "{id} has no copy of its record, and {} no longer has that record at offset {}",
                     letter.source, letter.offset
                 ));
             }
         };
         Ok((letter, record))
+    }
+
+    /// The record that a dead letter stands for, if it still exists. A topic that was created again
+    /// has another one at that offset.
+    async fn original(
+        &mut self,
+        letter: &DeadLetter,
+        copy: &ConsumerRecord,
+    ) -> Result<Option<ConsumerRecord>, String> {
+        let (source, offset) = (&letter.source, letter.offset);
+        let Some(found) = self.all.record_at(source, offset).await? else {
+            return Ok(None);
+        };
+        let id = copy.headers.iter().rfind(|it| it.key == TOPIC_ID_HEADER);
+        let is_original = match id.and_then(|it| it.value.as_deref()) {
+            _ if copy.key.is_some() || copy.value.is_some() => {
+                (&found.key, &found.value) == (&copy.key, &copy.value)
+            }
+            Some(id) => {
+                let topic = self.admin.describe_topic(source.topic.clone()).await;
+                let topic = topic.map_err(|error| format!("{source}: {error}"))?;
+                topic.id.to_string().as_bytes() == id
+            }
+            None => found.timestamp <= copy.timestamp,
+        };
+        if is_original && self.committed.record_at(source, offset).await?.is_none() {
+            return Err(format!(
+                "the record of {} is aborted, or behind an open transaction of {source}",
+                letter.id
+            ));
+        }
+        Ok(is_original.then_some(found))
+    }
+}
+
+impl Cursor {
+    fn new(client: Client<RealIo>, isolation_level: IsolationLevel) -> Self {
+        let config = ConsumerConfig {
+            auto_commit: false,
+            // Retention may delete records during a read.
+            auto_offset_reset: AutoOffsetReset::Earliest,
+            fetch_max_wait: POLL_TIMEOUT / 4,
+            isolation_level,
+            ..ConsumerConfig::default()
+        };
+        Self {
+            consumer: Consumer::with_client(client, config),
+        }
     }
 
     async fn record_at(

@@ -8,7 +8,10 @@ use ottla_client::{
     admin::Admin,
     producer::{Producer, ProducerConfig},
 };
-use ottla_core::share::dead_letters::TOPIC_NAME;
+use ottla_core::{
+    metadata::features::{DEAD_LETTER_SHARE_VERSION_MIN, SHARE_VERSION},
+    share::dead_letters::TOPIC_NAME,
+};
 use ottla_io::real::RealIo;
 use serde_json::json;
 
@@ -52,6 +55,9 @@ async fn open(
         Failure::new(format!("group {group} has no dead-letter topic"))
             .hint(format!("set the group's {TOPIC_NAME}"))
     })?;
+    if admin.feature_level(SHARE_VERSION).await? < DEAD_LETTER_SHARE_VERSION_MIN {
+        tool::warn("the group gets no dead letters until share.version is upgraded to 2");
+    }
     let described = admin.describe_topic(topic.as_str()).await;
     let described = described.map_err(|error| tool::named(&format!("topic {topic}"), error))?;
     let client = session.client(ClientConfig {

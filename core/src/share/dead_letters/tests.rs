@@ -193,7 +193,12 @@ fn batch_has_kafkas_headers_and_stays_within_its_limit() {
         delivery_count: 3,
         is_rejected: true,
     };
-    let mut batch = LetterBatch::new(("orders", 2, "g"), Timestamp(5), 700);
+    let key = ShareKey {
+        group: "g".into(),
+        topic_id: Uuid::from_parts(1, 2),
+        partition: 2,
+    };
+    let mut batch = LetterBatch::new(("orders", &key), Timestamp(5), 700);
     assert!(batch.push(&records, 7, (Some(b"k"), Some(&[0; 700]))));
     assert!(batch.push(&records, 8, (Some(b"k"), Some(b"v"))));
     assert!(!batch.push(&records, 9, (None, Some(&[0; 200]))));
@@ -211,4 +216,10 @@ fn batch_has_kafkas_headers_and_stays_within_its_limit() {
     let values = letters[1].headers.iter().map(|it| it.value.unwrap());
     let expected = ["orders", "2", "8", "g", "3", "Offset rejected by client."];
     assert_eq!(Vec::from_iter(values), expected.map(str::as_bytes));
+    let id = letters[0].headers.iter().nth(HEADERS.len()).unwrap();
+    let topic_id = key.topic_id.to_string();
+    assert_eq!(
+        (id.key, id.value),
+        (TOPIC_ID_HEADER.as_bytes(), Some(topic_id.as_bytes()))
+    );
 }

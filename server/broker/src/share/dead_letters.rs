@@ -93,7 +93,7 @@ impl<I: Io> DeadLetters<I> {
             Some(first) => self.read(source, first.offsets.start).await?,
             None => (Bytes::new(), i64::MAX),
         };
-        let origin = (&*source.name().topic, key.partition, &*key.group);
+        let origin = (&*source.name().topic, key);
         let batch = LetterBatch::new(origin, self.io.now().wall, to.batch_bytes_max);
         let fill = move || fill(batch, &due, originals).finish();
         let encoded = self.io.spawn_compute("dead-letters", fill).await;

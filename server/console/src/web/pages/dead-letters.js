@@ -47,8 +47,9 @@ export function deadLetters(group, readOnly) {
     try {
       const { topic, rows, isCut } = await call("deadLetters.list", { name: group });
       if (topic === null) return fill(content, empty("The group has no dead-letter topic."));
-      fill(content, table(columns, rows, "The group has no dead letters."),
-        empty(isCut ? "These are the newest in " : "From ", link("topic", topic), "."));
+      fill(content, table(columns, rows, isCut ? "None of the newest records is a dead letter of this group." : "The group has no dead letters."),
+        empty(isCut ? "From the newest records of " : "From ", link("topic", topic),
+          isCut ? ". `ottla group dead-letters --last` searches earlier ones." : "."));
     } catch (error) {
       fill(content, empty(error instanceof Error ? error.message : String(error)));
     }
