@@ -16,6 +16,7 @@ use alloc::{
     vec::Vec,
 };
 
+pub mod added_listeners;
 mod broker_keys;
 pub mod connections;
 mod effect;

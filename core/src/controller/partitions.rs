@@ -144,23 +144,36 @@ impl ClusterView<'_> {
     }
 }
 
-/// Validates the replica list of a manual assignment.
+/// Validates the replica list of a manual assignment. A cordoned broker may keep a `current`
+/// replica beside an uncordoned one, so that it does not block the repair of the others.
 pub(super) fn check_replicas(
     image: &MetadataImage,
-    replicas: &[i32],
+    (replicas, current): (&[i32], &[i32]),
     factor: Option<usize>,
 ) -> Result<(), ApiError> {
     let reject = |why| Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, why));
     if replicas.is_empty() {
         return reject("The manual partition assignment includes an empty replica list.".into());
     }
+    let is_open = |id: &i32| {
+        image
+            .broker(*id)
+            .is_some_and(|it| it.accepts_new_replicas())
+    };
+    let may_keep = replicas.iter().any(is_open);
     let mut sorted = replicas.to_vec();
     sorted.sort_unstable();
     for (at, broker) in sorted.iter().enumerate() {
-        if image.broker(*broker).is_none() {
+        let Some(registered) = image.broker(*broker) else {
             return reject(format!(
                 "The manual partition assignment includes broker {broker}, but no such broker is \
                  registered."
+            ));
+        };
+        if !(registered.accepts_new_replicas() || may_keep && current.contains(broker)) {
+            return reject(format!(
+                "The manual partition assignment includes broker {broker}, but all its log \
+                 directories are cordoned."
             ));
         }
         if at > 0 && sorted.get(at - 1) == Some(broker) {
@@ -188,7 +201,7 @@ pub(super) fn manual_assignment(
     factor: Option<usize>,
     index: i32,
 ) -> Result<PartitionImage, ApiError> {
-    check_replicas(image, replicas, factor)?;
+    check_replicas(image, (replicas, &[]), factor)?;
     new_partition(image, replicas).ok_or_else(|| {
         let why = format!(
             "All brokers specified in the manual partition assignment for partition {index} are \

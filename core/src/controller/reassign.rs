@@ -125,7 +125,7 @@ impl Elector<'_> {
                         format!("The replication factor is changed from {from} to {to}"),
                     ));
                 }
-                check_replicas(self.cluster.image, replicas, None)?;
+                check_replicas(self.cluster.image, (replicas, &partition.replicas), None)?;
                 start_reassignment(partition, replicas)
             }
             None => cancellation(partition)?,

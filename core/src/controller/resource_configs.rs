@@ -45,20 +45,19 @@ fn check_bounds(layers: &Layers<'_>, key: &ResourceConfigKey, value: i64) -> Res
         let rest = rest.strip_prefix("num.").unwrap_or(rest);
         let name = broker_key(&format!("group.{kind}.{which}.{rest}"))?.name;
         match layers.broker_value(name) {
-            Some(Value::Integer(bound)) => Some((name, bound)),
+            Some(Value::Integer(bound)) => Some(bound),
             _ => None,
         }
     };
-    match (bound("min"), bound("max")) {
-        (Some((name, min)), _) if value < min => invalid_config(format!(
-            "{} must be greater than or equal to {name}",
-            key.name
-        )),
-        (_, Some((name, max))) if value > max => {
-            invalid_config(format!("{} must be less than or equal to {name}", key.name))
+    let rule = match (bound("min"), bound("max")) {
+        (Some(min), Some(max)) if !(min..=max).contains(&value) => {
+            format!("in the range {min} to {max} inclusive.")
         }
-        _ => Ok(()),
-    }
+        (Some(min), None) if value < min => format!("greater than or equal to {min}"),
+        (None, Some(max)) if value > max => format!("less than or equal to {max}"),
+        _ => return Ok(()),
+    };
+    invalid_config(format!("{} must be {rule}", key.name))
 }
 
 /// The effective numeric value: the group's override, or else the broker's default.
@@ -121,23 +120,23 @@ mod tests {
         for (set, why) in [
             (
                 [(session, "44999")],
-                "consumer.session.timeout.ms must be greater than or equal to \
-                 group.consumer.min.session.timeout.ms",
+                "consumer.session.timeout.ms must be in the range 45000 to 60000 inclusive.",
             ),
             (
                 [(session, "60001")],
-                "consumer.session.timeout.ms must be less than or equal to \
-                 group.consumer.max.session.timeout.ms",
+                "consumer.session.timeout.ms must be in the range 45000 to 60000 inclusive.",
             ),
             (
                 [("share.record.lock.duration.ms", "14999")],
-                "share.record.lock.duration.ms must be greater than or equal to \
-                 group.share.min.record.lock.duration.ms",
+                "share.record.lock.duration.ms must be in the range 15000 to 60000 inclusive.",
             ),
             (
                 [("streams.num.standby.replicas", "3")],
-                "streams.num.standby.replicas must be less than or equal to \
-                 group.streams.max.standby.replicas",
+                "streams.num.standby.replicas must be less than or equal to 2",
+            ),
+            (
+                [("streams.task.offset.interval.ms", "1")],
+                "streams.task.offset.interval.ms must be greater than or equal to 15000",
             ),
         ] {
             let error = check(&set).unwrap_err();

@@ -70,6 +70,18 @@ pub struct ProducerEntry {
 }
 
 impl ProducerEntry {
+    /// The time for DescribeProducers: the last batch's timestamp, which all replicas share. For a
+    /// transactional producer it is the time of the last append, because tools take an old
+    /// timestamp for the sign of a hanging transaction.
+    pub(crate) fn described_timestamp(&self) -> i64 {
+        let is_transactional =
+            self.coordinator_epoch >= 0 || self.current_txn_first_offset.is_some();
+        match self.recent[..usize::from(self.recent_count)].last() {
+            Some(batch) if !is_transactional => batch.timestamp,
+            _ => self.last_timestamp,
+        }
+    }
+
     const EMPTY: Self = Self {
         producer_epoch: -1,
         coordinator_epoch: -1,

@@ -226,7 +226,7 @@ impl Partition {
                 producer_id,
                 producer_epoch: entry.producer_epoch,
                 last_sequence: entry.last_sequence(),
-                last_timestamp: entry.last_timestamp,
+                last_timestamp: entry.described_timestamp(),
                 coordinator_epoch: entry.coordinator_epoch,
                 current_transaction_start: entry.current_txn_first_offset.unwrap_or(-1),
             })

@@ -33,6 +33,7 @@ pub use environment::Environment;
 pub use error::ConfigError;
 pub use own_keys::LogFormat;
 pub use security::SecuritySettings;
+pub(crate) use unapplied::is_about_security;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -65,6 +65,7 @@ const ALIASES: &[(&str, &[&str])] = &[
     ("org.apache.kafka.controller", &["ottla_core.controller"]),
     ("org.apache.kafka.coordinator.group", &["ottla.coordinator", "ottla_core.group"]),
     ("org.apache.kafka.raft", &["ottla.quorum", "ottla_core.quorum"]),
+    ("org.apache.kafka.server.quota", &["ottla.security"]),
     ("org.apache.kafka.storage.internals.log.LogCleaner", &["ottla.storage.cleaner", "ottla_core.log.cleaner"]),
     ("state.change.logger", &["ottla.metadata"]),
 ];

@@ -8,18 +8,20 @@ use std::{
 
 use ottla_wire::messages::{
     AlterConfigsRequest, ApiKey, ApiVersionsRequest, DescribeConfigsRequest,
-    IncrementalAlterConfigsRequest, alter_configs_request,
+    IncrementalAlterConfigsRequest, MetadataRequest, alter_configs_request,
     describe_configs_request::DescribeConfigsResource,
     incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig},
 };
 
 use crate::{
     broker::{Process, binary, failed_start, free_port},
+    dev::eventually,
     raw::{Raw, frame},
 };
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
+const GROUP: i8 = 32;
 const INVALID_REQUEST: i16 = 42;
 const PER_IP: &str = "max.connections.per.ip";
 const OVERRIDES: &str = "max.connections.per.ip.overrides";
@@ -163,4 +165,88 @@ fn topic_values_are_described_as_by_kafka_and_those_without_effect_get_a_warning
     let value = |key| described(broker.port, TOPIC, "plain", key).unwrap();
     assert_eq!(value("compression.type"), "gzip");
     assert_eq!(value("min.cleanable.dirty.ratio"), "1.0E-4");
+}
+
+#[test]
+fn listener_is_added_secured_and_removed_at_run_time() {
+    let dir = tempfile::tempdir().unwrap();
+    let (port, extra) = (free_port(), free_port());
+    let own = format!("PLAINTEXT://127.0.0.1:{port}");
+    let (data, both) = (
+        dir.path().join("data"),
+        format!("{own},X://127.0.0.1:{extra}"),
+    );
+    let broker = Process::start(&data, port, &[]);
+    let mut raw = Raw::connect(port);
+    let mut set = |list: &str, protocol: &str, more: &[(&str, Option<&str>)]| {
+        let map = format!("PLAINTEXT:PLAINTEXT,X:{protocol}");
+        let changes = [
+            ("listeners", Some(list)),
+            ("listener.security.protocol.map", Some(&map)),
+        ];
+        alter(&mut raw, "1", &[&changes[..], more].concat())
+    };
+    // Whether the listener answers without a login; `None` while it is closed.
+    let answers = || {
+        let mut stream = TcpStream::connect(("127.0.0.1", extra)).ok()?;
+        let request = frame(ApiKey::Metadata, 1, 0, &MetadataRequest::default());
+        Some(stream.write_all(&request).is_ok() && stream.read_exact(&mut [0; 4]).is_ok())
+    };
+
+    assert_eq!(
+        set(&format!("X://127.0.0.1:{extra}"), "PLAINTEXT", &[]),
+        INVALID_REQUEST
+    );
+    assert_eq!(
+        set(&both, "SSL", &[]),
+        INVALID_REQUEST,
+        "it has no key store"
+    );
+    assert_eq!(answers(), None);
+    assert_eq!(set(&both, "PLAINTEXT", &[]), 0);
+    eventually("the listener opens", || answers() == Some(true));
+    let mut connected = TcpStream::connect(("127.0.0.1", extra)).unwrap();
+
+    let login = "org.apache.kafka.common.security.plain.PlainLoginModule required user_a=\"b\";";
+    let sasl = [
+        ("listener.name.x.sasl.enabled.mechanisms", Some("PLAIN")),
+        ("listener.name.x.plain.sasl.jaas.config", Some(login)),
+    ];
+    assert_eq!(set(&both, "SASL_PLAINTEXT", &sasl), INVALID_REQUEST);
+    assert_eq!(set(&own, "PLAINTEXT", &[]), 0);
+    assert!(connected.read_exact(&mut [0]).is_err());
+    assert_eq!(set(&both, "SASL_PLAINTEXT", &sasl), 0);
+    eventually("the listener requires a login", || answers() == Some(false));
+
+    assert!(!broker.errors().contains("has no effect"));
+
+    // The file's listener moves, so the stored list is outdated.
+    drop(broker);
+    let broker = Process::start(&data, free_port(), &[]);
+    let port = broker.port;
+    eventually("the listener opens again", || answers().is_some());
+    assert_eq!(answers(), Some(false));
+    assert_eq!(
+        alter(&mut Raw::connect(port), "1", &[("listeners", None)]),
+        0
+    );
+    eventually("the listener closes", || answers().is_none());
+}
+
+#[test]
+fn group_does_not_show_a_default_from_a_config_provider() {
+    let (dir, key) = (
+        tempfile::tempdir().unwrap(),
+        "streams.rack.aware.assignment.tags",
+    );
+    let providers = [
+        "config.providers=env",
+        "config.providers.env.class=org.apache.kafka.common.config.provider.EnvVarConfigProvider",
+    ];
+    for (value, shown) in [("zone", Some("zone")), ("${env:PATH}", None)] {
+        let setting = format!("group.{key}={value}");
+        let keys = [providers[0], providers[1], &setting];
+        let broker = Process::start(&dir.path().join("data"), free_port(), &keys);
+        assert_eq!(described(broker.port, GROUP, "g", key).as_deref(), shown);
+    }
 }

@@ -55,7 +55,7 @@ class Case(NamedTuple):
 Outcomes = dict[Case, object]
 
 # Dynamic in Kafka, read-only in Ottla.
-READ_ONLY = {"config.providers", "listener.security.protocol.map", "listeners", "metric.reporters", "principal.builder.class"}
+READ_ONLY = {"config.providers", "metric.reporters", "principal.builder.class"}
 
 # Spellings that Kafka rejects. Ottla accepts them, and stores the spelling on the right.
 RESPELLED = {
@@ -87,7 +87,8 @@ DELIBERATE: dict[str, Callable[[Case, object, object], bool]] = {
     "Ottla accepts more spellings, and stores Kafka's": is_respelled,
     "Ottla syncs every write by default": is_flush_default,
     "Ottla reads some keys only at startup": lambda case, _, ottlas: case.key in READ_ONLY and ottlas == 42,
-    "Ottla does not assign tasks by client tags": lambda case, _, ottlas: case.key == "streams.rack.aware.assignment.tags" and ottlas == 40,
+    "Ottla does not move the listeners of its file": lambda case, kafkas, ottlas: (
+        case.key == "listeners" and (kafkas, ottlas) == (0, 42) and "127.0.0.1" in case.value),
     "Ottla cannot check the name of a Java class": lambda case, _, ottlas: case.key == "ssl.engine.factory.class" and ottlas == 0,
     "Ottla rejects values that Kafka accepts and then fails to apply": lambda case, _, ottlas: not is_accepted(ottlas) and (
         case.value == "99999999999:1" or (case.key == "log.flush.interval.ms" and case.value.startswith("-"))),
@@ -336,7 +337,7 @@ def spellings(keys: dict[str, Entry]) -> Iterator[str]:
     """Each key at its default, in a spelling that Kafka does not use itself."""
     for key, entry in keys.items():
         # Kafka accepts blanks around an assignment interval, and then applies none of the broker's configuration.
-        is_left_out = key in READ_ONLY or key.startswith(("ssl.", "sasl.")) or key.endswith(("insync.replicas", "assignment.interval.ms"))
+        is_left_out = key in READ_ONLY | {"listeners"} or key.startswith(("ssl.", "sasl.")) or key.endswith(("insync.replicas", "assignment.interval.ms"))
         if entry.value is not None and not is_left_out:
             spelled = {BOOLEAN: entry.value.upper(), DOUBLE: f"+{entry.value}"}.get(entry.type, entry.value)
             yield f"{key}= {int(spelled):+025} " if entry.type in (INT, LONG) else f"{key}= {spelled} "

@@ -673,7 +673,12 @@ fn keys_stored_by_an_older_kafka_do_not_block_other_changes() {
     let mut cluster = Cluster::new("1");
     let old = ("message.format.version", "2.8");
     cluster.configure(ResourceType::Topic, "t", old.0, old.1);
-    cluster.configure(ResourceType::Broker, "1", "listeners", "PLAINTEXT://:1");
+    cluster.configure(
+        ResourceType::Broker,
+        "1",
+        "advertised.listeners",
+        "PLAINTEXT://:1",
+    );
     for (kind, name, key) in [(2, "t", "retention.ms"), (4, "1", "log.retention.ms")] {
         let change = [(key, 0, Some("100000"))];
         let (error, message) = cluster.fixture.alter(kind, name, &change);

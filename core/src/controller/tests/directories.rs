@@ -1,6 +1,9 @@
 //! Failed, cordoned and duplicate log directories.
 
-use ottla_wire::messages::{BrokerHeartbeatRequest, BrokerRegistrationRequest};
+use ottla_wire::messages::{
+    BrokerHeartbeatRequest, BrokerRegistrationRequest,
+    create_topics_request::CreatableReplicaAssignment,
+};
 
 use super::{
     cluster::{Cluster, LAST, TIMEOUT, directory_of},
@@ -93,6 +96,15 @@ fn fully_cordoned_broker_gets_no_new_replicas() {
                 break;
             }
         }
+        let manual = CreatableTopic {
+            replication_factor: -1,
+            assignments: vec![CreatableReplicaAssignment {
+                broker_ids: vec![2],
+                ..Default::default()
+            }],
+            ..topic(&format!("{name}-manual"), -1)
+        };
+        assert_eq!(cluster.fixture.create(manual).0 == 0, is_open);
         let image = cluster.fixture.controller.image();
         let mut partitions = image.topic(name).unwrap().partitions.values();
         assert_eq!(partitions.any(|entry| entry.has_replica(2)), is_open);

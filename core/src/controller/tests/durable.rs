@@ -36,7 +36,7 @@ fn unsupported_config_changes_are_rejected() {
     let (code, message) = fixture.alter(8, "1", &[("root", 0, Some("DEBUG"))]);
     assert_eq!(code, ErrorCode::InvalidRequest as i16);
     assert!(message.starts_with("The loggers of a broker"), "{message}");
-    for key in ["listeners", "connections.max.idle.ms"] {
+    for key in ["advertised.listeners", "connections.max.idle.ms"] {
         let (code, message) = fixture.alter(4, "1", &[(key, 0, Some("1"))]);
         assert_eq!(code, ErrorCode::InvalidRequest as i16);
         assert!(message.starts_with("Cannot update these configs dynamically"));

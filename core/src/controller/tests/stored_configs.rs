@@ -125,7 +125,7 @@ fn a_new_controller_repairs_exactly_what_kafka_cannot_load() {
         (Topic, "t", "retention.ms", " +5"),
         (Topic, "t", "message.format.version", "2.8"),
         (Broker, "", "log.retention.bytes", "${env:RETENTION}"),
-        (Broker, "1", "listeners", "A://:1,"),
+        (Broker, "1", "advertised.listeners", "A://:1,"),
         // That broker's file may have overrides.
         (Broker, "3", PER_IP, "0"),
     ];

@@ -123,7 +123,9 @@ impl Reconciler<'_> {
                 self.retire(id);
                 return None;
             }
-            Request::Join(_) if group.kind != GroupType::Consumer => {
+            Request::Join(_)
+                if group.kind != GroupType::Consumer || !context.settings.allows_migration() =>
+            {
                 return Some(request.error_response(GroupError::InconsistentGroupProtocol));
             }
             _ if group.kind != GroupType::Consumer => {

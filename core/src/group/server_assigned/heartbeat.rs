@@ -189,7 +189,10 @@ impl ModernGroup {
             .get(id)
             .is_some_and(|it| !it.is_reconciled_to(self.assignment_epoch));
         let report = (heartbeat.epoch, heartbeat.owned.as_ref());
-        let is_new = (has_changed || is_behind) && self.reconcile(id, report, context.topics);
+        // A share member loses a deleted topic without waiting for the next assignment.
+        let is_pending = self.kind == GroupType::Share && self.assignment_epoch < self.epoch;
+        let is_new =
+            (has_changed || is_behind || is_pending) && self.reconcile(id, report, context.topics);
         if is_new {
             self.streams.on_endpoints_changed();
         }

@@ -120,6 +120,10 @@ impl Settings {
         self.overrides.get(group).unwrap_or(&self.defaults)
     }
 
+    pub(super) fn allows_migration(&self) -> bool {
+        self.allows_upgrade || self.allows_downgrade
+    }
+
     /// Whether `group.coordinator.rebalance.protocols` allows the type.
     #[must_use]
     pub fn allows(&self, kind: GroupType) -> bool {

@@ -112,17 +112,16 @@ fn redact_reason(reason: &Reason) -> String {
 
 #[cfg(test)]
 mod tests {
-    use ottla_core::{config::TOPIC_SYNONYMS, controller::GROUP_KEYS};
+    use ottla_core::config::TOPIC_SYNONYMS;
 
     use super::*;
 
-    /// DescribeConfigs hides secrets by the described key's name, so none may be inherited.
+    /// DescribeConfigs hides a topic's secrets by the key's own name, so none may be inherited.
     #[test]
-    fn no_topic_or_group_default_can_be_a_secret() {
+    fn no_topic_default_can_be_a_secret() {
         let topics = TOPIC_SYNONYMS.iter().flat_map(|(_, keys)| keys.iter());
-        let groups = GROUP_KEYS.iter().map(|key| key.synonym);
-        for name in topics.map(|(name, _)| *name).chain(groups) {
-            assert!(name.is_empty() || !can_be_secret(name), "{name}");
+        for name in topics.map(|(name, _)| *name) {
+            assert!(!can_be_secret(name), "{name}");
         }
     }
 }

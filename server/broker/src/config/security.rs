@@ -129,7 +129,7 @@ impl SecuritySettings {
     }
 
     /// Whether the node acts on this key of its file, given its listeners.
-    pub(super) fn reads(&self, key: &str) -> bool {
+    pub(crate) fn reads(&self, key: &str) -> bool {
         if AUTHORIZER_KEYS.contains(&key) {
             return self.authorizer.is_some();
         }

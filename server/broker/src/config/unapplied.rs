@@ -1,7 +1,7 @@
 //! Rejects the security keys that a node would not apply, in its file and in the metadata.
 
 use ottla_core::{
-    config::{Entries, broker_key},
+    config::{Entries, added_listeners::added, broker_key},
     security::jaas::is_placeholder,
 };
 
@@ -121,11 +121,8 @@ const NO_KEY: &str = "looks like a security setting, but is not a key of Kafka's
 impl SecuritySettings {
     /// Checks the entries of the file.
     pub(super) fn reject_unapplied(&self, entries: &Entries) -> Result<(), ConfigError> {
+        self.reject_java(entries)?;
         for (key, value) in entries.iter().filter(|(_, value)| !value.trim().is_empty()) {
-            if self.needs_java(key, value) {
-                let (key, value) = (key.clone(), value.clone());
-                return Err(ConfigError::NotSupported { key, value });
-            }
             let lower = key.to_lowercase();
             let is_for_clients = CLIENT_KEYS.contains(&&**key)
                 && (self.is_secured() || value.trim().eq_ignore_ascii_case("PLAINTEXT"));
@@ -147,6 +144,17 @@ impl SecuritySettings {
             });
         }
         Ok(())
+    }
+
+    /// Rejects a key that selects Java code for security.
+    pub(crate) fn reject_java(&self, entries: &Entries) -> Result<(), ConfigError> {
+        let found = entries
+            .iter()
+            .find(|(key, value)| self.needs_java(key, value));
+        found.map_or(Ok(()), |(key, value)| {
+            let (key, value) = (key.clone(), value.clone());
+            Err(ConfigError::NotSupported { key, value })
+        })
     }
 
     /// The listener and the rest of a key that restricts a listener which this node lacks.
@@ -199,22 +207,29 @@ impl SecuritySettings {
         file: &Entries,
         dynamic: impl Iterator<Item = (&'a String, &'a String)>,
     ) -> Result<(), String> {
+        let dynamic = Entries::from_iter(dynamic.map(|(key, value)| (key.clone(), value.clone())));
         let is_unapplied = |(key, value): &(&String, &String)| {
             let is_static = match key.as_str() {
                 "listeners" | "listener.security.protocol.map" => {
-                    self.is_secured() || ["SSL", "SASL"].iter().any(|it| value.contains(it))
+                    (self.is_secured() || ["SSL", "SASL"].iter().any(|it| value.contains(it)))
+                        && added(&self.protocols, file, &dynamic).is_err()
                 }
                 _ => self.reads(key) && !is_reloaded(key),
             };
             is_static && !self.agrees(file, key, value) || self.needs_java(key, value)
         };
-        let keys = Vec::from_iter(dynamic.filter(is_unapplied).map(|(key, _)| key.as_str()));
+        let keys = Vec::from_iter(
+            dynamic
+                .iter()
+                .filter(is_unapplied)
+                .map(|(key, _)| key.as_str()),
+        );
         match keys.is_empty() {
             true => Ok(()),
             false => Err(format!(
                 "the dynamic configuration of {} differs from the node's file, and cannot be \
-                 applied. Set the value in the file; of the security keys, only \
-                 listener.name.NAME.ssl.* are dynamic",
+                 applied. Set the value in the file, or delete it through a controller; of the \
+                 security keys, only listener.name.NAME.ssl.* are dynamic",
                 keys.join(", ")
             )),
         }
@@ -231,7 +246,7 @@ impl SecuritySettings {
             .is_some_and(|(own, value)| key.parse(own.trim()) == key.parse(value.trim()))
     }
 
-    fn needs_java(&self, key: &str, value: &str) -> bool {
+    pub(crate) fn needs_java(&self, key: &str, value: &str) -> bool {
         let (name, value) = (broker_key(key).map(|key| key.name), value.trim());
         let Some((name, built_in)) = IMPLEMENTATIONS.iter().find(|it| Some(it.0) == name) else {
             return false;
@@ -246,7 +261,7 @@ impl SecuritySettings {
     }
 }
 
-fn is_about_security(key: &str) -> bool {
+pub(crate) fn is_about_security(key: &str) -> bool {
     let is_in_namespace = |key: &str| NAMESPACES.iter().any(|prefix| key.starts_with(prefix));
     let mut suffixes = key.match_indices('.').map(|(at, _)| &key[at + 1..]);
     is_in_namespace(key) || key.starts_with("listener") && suffixes.any(is_in_namespace)

@@ -6,10 +6,11 @@ use ottla_core::{
     config::{Entries, why_no_effect},
     controller::is_internal,
     metadata::{ConfigResource, MetadataDelta, MetadataImage, ResourceType},
+    share::dead_letters,
 };
 use tracing::warn;
 
-use crate::config::acts_on;
+use crate::config::{acts_on, is_about_security};
 
 /// How many topics one warning names. A cluster may have thousands of them.
 const TOPICS_NAMED_MAX: usize = 10;
@@ -29,8 +30,16 @@ pub(crate) fn warn_of_configs(node_id: i32, image: &MetadataImage, delta: &Metad
                     }
                 }
             }
+            ResourceType::Group if dead_letters::lacks_feature(image, &resource.name) => warn!(
+                group = name,
+                "the group gets no dead letters until share.version is upgraded to 2"
+            ),
             ResourceType::Broker if name.is_empty() || name.parse() == Ok(node_id) => {
-                let ignored = entries.iter().filter(|(key, _)| !acts_on(key));
+                // An added listener reads every security key.
+                let is_read = |key| entries.contains_key("listeners") && is_about_security(key);
+                let ignored = entries
+                    .iter()
+                    .filter(|(key, _)| !acts_on(key) && !is_read(key));
                 let keys: Vec<_> = ignored.map(|(key, _)| key.as_str()).collect();
                 if !keys.is_empty() {
                     warn!(

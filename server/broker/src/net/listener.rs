@@ -1,5 +1,7 @@
 //! Listeners: accept connections within the connection limits, and close them at shutdown.
 
+mod added;
+
 use std::{
     collections::BTreeMap,
     future::poll_fn,
@@ -131,14 +133,21 @@ impl Network {
         for (settings, (listener, address)) in bound {
             info!(listener = &*settings.name, %address, "listening");
             addresses.push(address);
+            let security = broker.listeners.get(&settings.name);
             let accepting = accept(
                 Arc::clone(&shared),
-                settings,
+                (settings, security),
                 listener,
                 watched.clone(),
                 task_alive.clone(),
             );
             broker.io.spawn_detached("listener", Box::pin(accepting));
+        }
+        if settings.listeners.iter().any(|it| !it.is_for_controllers) {
+            let following = added::follow(shared, watched, task_alive);
+            broker
+                .io
+                .spawn_detached("added-listeners", Box::pin(following));
         }
         Ok(Self {
             addresses,
@@ -248,13 +257,12 @@ async fn refresh_trust<I: Io>(shared: Arc<Shared<I>>, mut phase: watch::Receiver
 /// Accepts connections until the broker shuts down.
 async fn accept<I: Io>(
     shared: Arc<Shared<I>>,
-    settings: ListenerSettings,
+    (settings, security): (ListenerSettings, Option<Arc<ListenerSecurity>>),
     listener: ListenerOf<I>,
     mut phase: watch::Receiver<Phase>,
     alive: mpsc::Sender<()>,
 ) {
     let name = Arc::clone(&settings.name);
-    let security = shared.broker.listeners.get(&name);
     let has_tls = security.as_ref().is_some_and(|it| it.tls.is_some());
     tokio::select! {
         biased;

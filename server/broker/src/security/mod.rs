@@ -3,6 +3,7 @@
 //! | part | job |
 //! | --- | --- |
 //! | [`Listeners`] | each listener's TLS and SASL settings, and the connectors to other nodes |
+//! | [`AddedListener`] | the same for a listener of the dynamic configuration |
 //! | [`Access`] | authorizes the operations of one request, and logs denials |
 //! | [`Quotas`] | measures clients against their quotas |
 //!
@@ -10,6 +11,7 @@
 //! authorized and throttled.
 
 mod access;
+mod added_listeners;
 mod jwks;
 mod jws;
 mod keys;
@@ -20,6 +22,7 @@ mod stores;
 
 pub(crate) use self::{
     access::Access,
+    added_listeners::AddedListener,
     listeners::{ListenerSecurity, Listeners},
     quotas::Quotas,
     sasl::SaslListener,

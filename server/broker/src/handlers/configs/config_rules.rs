@@ -13,11 +13,10 @@ use ottla_wire::{
     messages::{AlterConfigsRequest, IncrementalAlterConfigsRequest},
 };
 
-use super::{cordons, tls_stores};
+use super::{cordons, resources::SET, tls_stores};
 use crate::{broker::Broker, context::RequestContext};
 
 const BROKER: i8 = ResourceType::Broker as i8;
-const SET: i8 = 0;
 const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 

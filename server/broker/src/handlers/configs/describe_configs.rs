@@ -302,8 +302,10 @@ impl Describer<'_> {
             kind,
             name: name.into(),
         });
+        let is_internal = |key| broker_key(key).is_some_and(|it| it.update == Update::Internal);
         Ok(keys
             .iter()
+            .filter(|key| set.contains_key(key.name) || !is_internal(key.synonym))
             .map(|key| self.resource_key(key, set, own))
             .collect())
     }
@@ -321,17 +323,23 @@ impl Describer<'_> {
             let default = Some(key.default.to_owned());
             sources.push((key.name.to_owned(), default, Source::Default as i8));
         } else if own == GROUP_SOURCE {
-            let broker = self.broker_sources(&[key.synonym], key.synonym);
+            let mut broker = self.broker_sources(&[key.synonym], key.synonym);
+            if self.secret_keys.contains(key.synonym) {
+                broker.iter_mut().for_each(|(_, value, _)| *value = None);
+            }
             sources.extend(
                 broker
                     .into_iter()
                     .map(|(n, v, source)| (n, v, source as i8)),
             );
         }
-        let value = sources.first().and_then(|(_, value, _)| value.as_deref());
+        let value = sources
+            .first()
+            .map_or(Some(key.default), |(_, value, _)| value.as_deref());
         DescribeConfigsResourceResult {
             name: Str::from_static(key.name),
-            value: Some(key.canonical(value.unwrap_or(key.default)).into()),
+            value: value.map(|it| key.canonical(it).into()),
+            is_sensitive: value.is_none(),
             config_source: sources
                 .first()
                 .map_or(Source::Default as i8, |source| source.2),

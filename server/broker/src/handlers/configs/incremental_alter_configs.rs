@@ -20,7 +20,7 @@ use ottla_wire::{
 };
 
 use super::{
-    config_rules,
+    config_rules, cordons,
     resources::{BROKER, request_order},
     tls_stores,
 };
@@ -57,10 +57,15 @@ pub async fn handle<I: Io>(
             .resources
             .iter()
             .filter(|it| it.resource_type == BROKER);
-        let reloads = resources.any(|it| tls_stores::applies_to(broker, &it.resource_name))
+        let changes_own = resources.any(|it| tls_stores::applies_to(broker, &it.resource_name))
             && !request.validate_only;
-        responses.extend(alter_stored(broker, context, request).await);
-        if reloads {
+        let cordoned = cordons::own_list(broker, &request);
+        let altered = alter_stored(broker, context, request).await;
+        if let Some(list) = cordoned.filter(|_| altered.iter().all(|it| it.error_code == 0)) {
+            cordons::wait_until_registered(broker, &list).await;
+        }
+        responses.extend(altered);
+        if changes_own {
             // Setting a store's location to its current value is Kafka's way to reload the file.
             broker.reload_tls_stores().await;
         }

@@ -17,3 +17,6 @@ pub(super) fn request_order<'a>(
     }
     request_order
 }
+
+/// The operation of IncrementalAlterConfigs that replaces a value.
+pub(super) const SET: i8 = 0;

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use ottla_core::{
-    config::Value,
+    config::{Value, broker_key},
     controller::validate_topic_name,
     group::server_assigned::{GroupType, Reply, Request},
+    metadata::{self, ConfigResource},
     security::acl::{Operation, ResourceType},
 };
 use ottla_io::Io;
@@ -13,7 +14,7 @@ use ottla_wire::{
     ErrorCode, Str,
     messages::{
         StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse,
-        create_topics_request::CreatableTopic,
+        create_topics_request::CreatableTopic, streams_group_heartbeat_response::Status,
     },
 };
 
@@ -26,6 +27,7 @@ use crate::{
 };
 
 const MISSING_INTERNAL_TOPICS: i8 = 3;
+const MISSING_CLIENT_TAGS: i8 = 6;
 
 pub(crate) async fn handle<I: Io>(
     broker: &Arc<Broker<I>>,
@@ -66,6 +68,10 @@ async fn heartbeat<I: Io>(
         return Err((ErrorCode::StreamsInvalidTopology, message.into()));
     }
     check_topics(broker, context, topics)?;
+    let (group, missing_tags) = (
+        request.group_id.clone(),
+        check_tags(broker, context, &request),
+    );
     let Reply::StreamsHeartbeat(mut response, missing) =
         call(broker, context, Request::StreamsHeartbeat(request)).await?
     else {
@@ -77,7 +83,8 @@ async fn heartbeat<I: Io>(
     {
         status.status_detail = format!("{}; {problem}", status.status_detail).into();
     }
-    let number = |key| match broker.metadata.cache.broker_value(key) {
+    response.status.get_or_insert_default().extend(missing_tags);
+    let number = |key| match group_value(broker, &group, key) {
         Some(Value::Integer(number)) => number,
         _ => -1,
     };
@@ -85,6 +92,53 @@ async fn heartbeat<I: Io>(
     response.task_offset_interval_ms = interval.try_into().unwrap_or(i32::MAX);
     let lag = number("group.streams.acceptable.recovery.lag");
     Ok(response.with_acceptable_recovery_lag_long(lag))
+}
+
+/// The value of a broker key, unless the group overrides it.
+fn group_value<I: Io>(broker: &Broker<I>, group: &Str, key: &'static str) -> Option<Value> {
+    let (cache, kind, name) = (
+        &broker.metadata.cache,
+        metadata::ResourceType::Group,
+        group.clone(),
+    );
+    let (resource, own_key) = (ConfigResource { kind, name }, key.strip_prefix("group.")?);
+    let own = cache
+        .image()
+        .config(&resource, own_key)
+        .map(|it| broker_key(key)?.parse(it).ok());
+    own.flatten().or_else(|| cache.broker_value(key))
+}
+
+/// Tells a member which expected tags it lacks. It sends its tags only when it joins.
+fn check_tags<I: Io>(
+    broker: &Broker<I>,
+    context: &RequestContext,
+    request: &StreamsGroupHeartbeatRequest,
+) -> Option<Status> {
+    if context.api_version == 0 || request.topology.is_none() {
+        return None;
+    }
+    let key = "group.streams.rack.aware.assignment.tags";
+    let Value::List(mut tags) = group_value(broker, &request.group_id, key)? else {
+        return None;
+    };
+    tags.retain(|tag| {
+        !request
+            .client_tags
+            .iter()
+            .flatten()
+            .any(|it| *it.key == **tag)
+    });
+    let detail = format!(
+        "Missing required client tags for rack-aware standby assignment: [{}]. Configure them via \
+         'client.tag.<tagKey>' in your Streams config.",
+        tags.join(", ")
+    );
+    (!tags.is_empty()).then(|| Status {
+        status_code: MISSING_CLIENT_TAGS,
+        status_detail: detail.into(),
+        ..Status::default()
+    })
 }
 
 /// Creates internal topics with the caller's rights. Returns why that has failed.

@@ -75,7 +75,8 @@ fn quorum<I: Io>(broker: &Arc<Broker<I>>, version: i16) -> PartitionData {
         ..Default::default()
     };
     // A static quorum does not know its members' directories.
-    if version >= 2 && metadata.raft.voters().is_some() {
+    let is_dynamic = metadata.raft.voters().is_some();
+    if version >= 2 && is_dynamic {
         leader.replica_directory_id = metadata.raft.directory_id();
     }
     let voters = metadata
@@ -94,7 +95,7 @@ fn quorum<I: Io>(broker: &Arc<Broker<I>>, version: i16) -> PartitionData {
         let state = ReplicaState {
             replica_id: replica.key.id,
             replica_directory_id: match version {
-                2.. => replica.key.directory_id,
+                2.. if is_dynamic || !is_voter => replica.key.directory_id,
                 _ => Uuid::ZERO,
             },
             log_end_offset: replica.log_end,
