@@ -15,6 +15,7 @@
 
 mod clocks;
 mod jobs;
+mod kafka_tests;
 mod picture;
 #[cfg(test)]
 mod tests;
@@ -37,10 +38,11 @@ use crate::{
 use clocks::Clocks;
 
 const USAGE: &str = "usage: cargo xtask interop [--against ADDRESS | --install] [--rotate N] [--full | SUITE...]
---rotate N adds N of the slow suites, chosen by the commit
-suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, procedures, rebalance, takeover, security, authorization, secure-takeover, compaction, compacted-readers, transactions, groups, group-errors, dead-letters, monitoring, console, dev-examples, dev-faults, kills, power-loss, picture, loader, hadoop, lake, tiered";
+--rotate N adds N of the slow suites and a tenth of kafka-tests, chosen by the commit
+suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, procedures, rebalance, takeover, security, authorization, secure-takeover, compaction, compacted-readers, transactions, groups, group-errors, dead-letters, monitoring, console, dev-examples, dev-faults, kills, power-loss, picture, loader, hadoop, lake, tiered, kafka-tests";
 
-const SUITES: [&str; 34] = [
+const SUITES: [&str; 35] = [
+    KAFKA_TESTS,
     "python",
     "franz",
     "sarama",
@@ -78,7 +80,8 @@ const SUITES: [&str; 34] = [
 ];
 
 /// The suites that run only with `--full` or `--rotate`, or by name.
-const SLOW: [&str; 23] = [
+const SLOW: [&str; 24] = [
+    KAFKA_TESTS,
     TIERED,
     POWER_LOSS,
     DEV_FAULTS,
@@ -124,6 +127,8 @@ const PICTURE: &str = "picture";
 /// Compares the message tables with Kafka's schemas, and the codecs with Kafka's Java classes.
 const WIRE: &str = "wire";
 
+/// Runs Apache Kafka's own integration tests.
+const KAFKA_TESTS: &str = "kafka-tests";
 /// Checks that Ottla and Apache Kafka can open each other's data directories.
 const KAFKA_DIR: &str = "kafka-dir";
 /// Sends the same configuration requests to Ottla and to Apache Kafka.
@@ -237,6 +242,7 @@ pub(crate) fn interop(arguments: &[String]) -> Result<(), Failure> {
         against,
         only_install,
         suites,
+        tenth,
     } = parse(arguments)?;
     let paths = InteropPaths::new()?;
     if only_install {
@@ -269,6 +275,9 @@ pub(crate) fn interop(arguments: &[String]) -> Result<(), Failure> {
     }
     let jobs = jobs::of(&suites, against.is_some());
     paths.run_jobs(&jobs, against.as_deref(), &mut tally)?;
+    if suites.contains(&KAFKA_TESTS) && against.is_none() {
+        paths.kafka_tests(tenth, &mut tally)?;
+    }
     println!("{} passed, {} failed", tally.passed, tally.failed);
     if tally.failed == 0 {
         Ok(())
@@ -374,6 +383,8 @@ struct Options {
     against: Option<String>,
     only_install: bool,
     suites: Vec<&'static str>,
+    /// The part of [`KAFKA_TESTS`] that runs, unless all of it does.
+    tenth: Option<u64>,
 }
 
 fn parse(arguments: &[String]) -> Result<Options, Failure> {
@@ -381,6 +392,7 @@ fn parse(arguments: &[String]) -> Result<Options, Failure> {
         against: None,
         only_install: false,
         suites: Vec::new(),
+        tenth: None,
     };
     let (mut arguments, mut rotated) = (arguments.iter(), Vec::new());
     while let Some(argument) = arguments.next() {
@@ -392,8 +404,12 @@ fn parse(arguments: &[String]) -> Result<Options, Failure> {
             "--rotate" => {
                 let count = arguments.next().and_then(|text| text.parse().ok());
                 let count = count.ok_or(Failure::Usage(USAGE))?;
-                rotated = rotation::window(&slow_suites(), count, rotation::commit()?);
+                let (commit, mut slow) = (rotation::commit()?, slow_suites());
+                slow.retain(|suite| *suite != KAFKA_TESTS);
+                rotated = rotation::window(&slow, count, commit);
                 println!("-- the slow suites of this commit: {}", rotated.join(" "));
+                rotated.push(KAFKA_TESTS);
+                options.tenth = Some(commit % 10);
             }
             "--install" => options.only_install = true,
             name => {
@@ -408,6 +424,9 @@ fn parse(arguments: &[String]) -> Result<Options, Failure> {
             .filter(|suite| !SLOW.contains(suite))
             .collect();
     }
+    options
+        .tenth
+        .take_if(|_| options.suites.contains(&KAFKA_TESTS));
     rotated.retain(|suite| !options.suites.contains(suite));
     options.suites.extend(rotated);
     Ok(options)
@@ -549,6 +568,9 @@ impl InteropPaths {
                 "--no-audit",
                 "--no-fund",
             ]))?;
+        }
+        if includes(KAFKA_TESTS) {
+            run(self.kafka_tests_script().arg("install"))?;
         }
         if includes(PICTURE) || includes(CONSOLE) {
             self.install_browser()?;

@@ -11,9 +11,9 @@ use std::{
 
 use super::{
     AUTHORIZATION, CLUSTER, COMPACTED_READERS, COMPACTION, CONFIGS, CONSOLE, DEAD_LETTERS,
-    DEV_EXAMPLES, DEV_FAULTS, GROUP_ERRORS, GROUPS, HADOOP, KAFKA_DIR, KILLS, LAKE, LOADER,
-    MONITORING, PICTURE, POWER_LOSS, PROCEDURES, REBALANCE, SECURE_TAKEOVER, SECURITY, TAKEOVER,
-    TIERED, TRANSACTIONS, Tally, WIRE, WITH_OWN_NODES, kills, loader,
+    DEV_EXAMPLES, DEV_FAULTS, GROUP_ERRORS, GROUPS, HADOOP, KAFKA_DIR, KAFKA_TESTS, KILLS, LAKE,
+    LOADER, MONITORING, PICTURE, POWER_LOSS, PROCEDURES, REBALANCE, SECURE_TAKEOVER, SECURITY,
+    TAKEOVER, TIERED, TRANSACTIONS, Tally, WIRE, WITH_OWN_NODES, kills, loader,
 };
 use crate::{
     broker::Broker,
@@ -52,7 +52,7 @@ const ISOLATED: [&str; 25] = [
 
 /// Groups the suites that need a broker into jobs. The suites of one job run sequentially.
 pub(super) fn of(suites: &[&'static str], is_external: bool) -> Vec<Vec<&'static str>> {
-    let known = [&ISOLATED[..], &[WIRE, PICTURE]].concat();
+    let known = [&ISOLATED[..], &[WIRE, PICTURE, KAFKA_TESTS]].concat();
     let shared = suites.iter().filter(|suite| !known.contains(suite));
     let mut jobs = vec![shared.copied().collect::<Vec<_>>()];
     let isolated = ISOLATED.into_iter().filter(|suite| suites.contains(suite));
