@@ -19,7 +19,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 KAFKA = Path(__file__).absolute().parent.parent / "kafka"
 BOOTSTRAP = "host1:9092,host2:9092,host3:9092"
-SCRIPTS = ("features", "log-dirs", "metadata-quorum", "reassign-partitions", "storage")
+SCRIPTS = ("cluster", "features", "log-dirs", "metadata-quorum", "reassign-partitions", "storage")
 OTTLA_SERVER = "ottla server server.properties"
 # Ends a command that hangs. The manual's own timeouts are hours.
 TIMEOUT = 180
