@@ -154,7 +154,8 @@ def tools(file):
 
 def simulator(file):
     """With fewer seeds, and in a moment."""
-    text = re.sub(r"--seeds \d+", "--seeds 8", file.read_text()).replace("10m", "5s")
+    # The examples keep their seeds, of which one must find the bug.
+    text = re.sub(r"(?<!_sending )--seeds \d+", "--seeds 8", file.read_text()).replace("10m", "5s")
     text = text.replace("run.html", f"{PLACE}/run.html").replace("/shared", str(PLACE))
     for line in text.splitlines():
         # That there is nothing to shrink, as none of them fails, is a status of its own. One example has a bug.

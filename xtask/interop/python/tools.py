@@ -101,7 +101,7 @@ def log_dirs_versions_quorum_and_features_are_described():
 
 def all_features_of_a_release_are_taken_up():
     out = kafka("features", *SERVER, "upgrade", "--release-version", "4.4")
-    expect(r"metadata\.version was upgraded to 30", out)
+    expect(r"metadata\.version was upgraded to 33", out)
     expect(r"kraft\.version was upgraded to 1", out)
 
 
