@@ -42,6 +42,8 @@ pub mod rebalance;
 pub mod recorder;
 pub mod replica;
 pub mod replication;
+#[doc(hidden)]
+pub mod request_order;
 pub mod security;
 pub mod share;
 pub mod telemetry;

@@ -3,8 +3,8 @@
 //! The task polls a request's future as soon as its frame is complete, in arrival order. Steps that
 //! must be ordered, such as assigning offsets, happen in that first poll. Pipelined requests then
 //! overlap, and each response waits in a queue for the earlier ones. A large request runs on
-//! another thread instead, so the next request starts only after it has completed. [`order`] has
-//! the other requests that do not overlap.
+//! another thread instead, so the next request starts only after it has completed.
+//! [`may_overlap`] decides which other requests wait.
 //!
 //! The task stops reading while the connection has too many requests in flight or too many unsent
 //! bytes, or while the broker's request memory is exhausted. TCP then applies back-pressure to the
@@ -16,7 +16,6 @@
 //! and one wake-up does all available work.
 
 mod deadlines;
-mod order;
 
 use std::{
     collections::VecDeque,
@@ -33,12 +32,12 @@ use ottla_core::{
         CONNECTION_STEPS_PER_POLL, FRAME_INITIAL_BYTES, REQUEST_BYTES_PER_CONNECTION_MAX,
         REQUESTS_IN_FLIGHT_PER_CONNECTION_MAX, RESPONSE_BYTES_WAITING_MAX,
     },
+    request_order::may_overlap,
     time::Instant,
 };
 use ottla_io::{Io, Stream};
 use ottla_wire::messages::ApiKey;
 
-use self::order::must_wait;
 use super::{
     authentication::SaslPhase,
     close_reason::CloseReason,
@@ -345,8 +344,8 @@ impl<I: Io, S: Stream> Connection<I, S> {
         }
         match buffered {
             Buffered::Whole { len } => {
-                let next = self.frames.api_key();
-                if self.slots.iter().any(|slot| must_wait(next, slot.api)) {
+                let next = self.frames.api_key().and_then(|it| it.try_into().ok());
+                if !self.slots.iter().all(|slot| may_overlap(slot.api, next)) {
                     return Ok(false);
                 }
                 if self.slots.back().is_some_and(|slot| slot.is_large) || self.is_muted(cx) {
