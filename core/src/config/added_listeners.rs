@@ -102,6 +102,19 @@ pub fn added(
     }
 }
 
+/// Fails if a listener that is open would get another protocol. Its clients, and the operator's
+/// firewall, rely on the one that it has.
+pub fn check_protocols_kept(open: &[Listener], wanted: &[Listener]) -> Result<(), Rejected> {
+    let is_changed = |it: &&Listener| {
+        let mut same = wanted.iter().filter(|other| other.name == it.name);
+        same.any(|other| other.protocol != it.protocol)
+    };
+    match open.iter().find(is_changed) {
+        Some(listener) => Err(Rejected::ProtocolChanged(listener.name.clone())),
+        None => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -134,6 +147,19 @@ mod tests {
         );
         assert_eq!(names("", "A:SSL,B:SSL"), Ok(Vec::new()));
         assert_eq!(names("A://h:1", ""), Ok(Vec::new()));
+    }
+
+    #[test]
+    fn added_listener_keeps_its_protocol_until_it_is_removed() {
+        let parse =
+            |list: &str, map: &str| listeners::parse(&[list.into()], &[map.into()]).unwrap();
+        let check = |list, map| check_protocols_kept(&parse("B://h:2", "B:SSL"), &parse(list, map));
+        assert_eq!(check("B://h:3", "B:SSL"), Ok(()));
+        assert_eq!(check("D://h:2", "D:PLAINTEXT"), Ok(()));
+        assert_eq!(
+            check("B://h:2", "B:PLAINTEXT"),
+            Err(Rejected::ProtocolChanged("B".into()))
+        );
     }
 
     #[test]

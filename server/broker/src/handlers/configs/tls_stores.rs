@@ -3,7 +3,7 @@
 use ottla_core::{
     config::{
         Entries,
-        added_listeners::{KEYS, Rejected},
+        added_listeners::{KEYS, Rejected, check_protocols_kept},
         listeners::protocol_of,
     },
     metadata::ConfigResource,
@@ -58,12 +58,13 @@ async fn check_entries<I: Io>(
         }
     }
     let before = AddedListener::all(settings, &broker.metadata.own_configs());
-    for AddedListener { listener, .. } in before.unwrap_or_default().0 {
-        let mut after = added.iter().map(|it| &it.listener);
-        if after.any(|it| it.name == listener.name && it.protocol != listener.protocol) {
-            return Err(Rejected::ProtocolChanged(listener.name).to_string());
-        }
-    }
+    let listeners =
+        |all: &[AddedListener]| Vec::from_iter(all.iter().map(|it| it.listener.clone()));
+    check_protocols_kept(
+        &listeners(&before.unwrap_or_default().0),
+        &listeners(&added),
+    )
+    .map_err(|it| it.to_string())?;
     let mut with_added = security.clone();
     for it in &added {
         if changes_list || keys.iter().any(|key| is_about_security(key)) {
