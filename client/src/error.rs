@@ -104,8 +104,8 @@ pub enum RequestError {
     /// Connecting failed, so the request was not sent.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// The broker has just started and has no cluster metadata yet.
-    #[error("the broker has no cluster metadata yet")]
+    /// The broker lists no brokers: it has just started, or this listener is not advertised.
+    #[error("the broker has no cluster metadata yet, or no broker advertises this listener")]
     NotReady,
     /// The connection ended before any byte of the request was written.
     #[error("the connection ended before the request was sent")]

@@ -61,6 +61,36 @@ pub(crate) fn start(dir: &Path, own: &[&str], files: &[&[&str]]) -> (Process, Ve
     (controller, brokers)
 }
 
+#[test]
+fn first_response_of_a_new_broker_lists_that_broker() {
+    for _ in 0..5 {
+        let dir = tempfile::tempdir().unwrap();
+        let (_controller, brokers) = start(dir.path(), &[], &[&[]]);
+        let metadata = Raw::connect(brokers[0].port).call(12, &MetadataRequest::default());
+        assert_eq!(
+            Vec::from_iter(metadata.brokers.iter().map(|it| it.node_id)),
+            [1]
+        );
+    }
+}
+
+#[test]
+fn last_broker_to_stop_lists_all_that_may_return() {
+    let dir = tempfile::tempdir().unwrap();
+    let (controller, mut brokers) = start(dir.path(), &[], &[&[], &[]]);
+    assert!(brokers.remove(0).terminate().success());
+    let last = brokers.remove(0);
+    let mut client = Raw::connect(last.port);
+    let mut listed = || client.call(12, &MetadataRequest::default()).brokers.len();
+    until("the fencing", || (listed() == 1).then_some(()));
+    // The shutdown waits for the controller.
+    controller.freeze();
+    let stopping = std::thread::spawn(move || last.terminate());
+    until("the list of both", || (listed() == 2).then_some(()));
+    controller.resume();
+    assert!(stopping.join().unwrap().success());
+}
+
 /// The partitions of a topic, which the broker creates if it is missing.
 fn partitions(broker: &Process, version: i16, topic: &str) -> Vec<MetadataResponsePartition> {
     let request = MetadataRequest {

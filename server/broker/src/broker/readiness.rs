@@ -70,11 +70,10 @@ impl<I: Io> Broker<I> {
         let image = metadata.cache.image();
         require(status.is_registered(&image), NotReady::Unregistered)?;
         require(is_live, NotReady::OpeningPartitions)?;
-        // Clients see the broker only when the image has it unfenced.
-        let is_visible = image
-            .broker(self.settings.node_id)
-            .is_some_and(|it| !it.fenced);
-        require(is_visible && status.is_unfenced(), NotReady::Fenced)
+        require(
+            status.is_visible(&image) && status.is_unfenced(),
+            NotReady::Fenced,
+        )
     }
 
     /// Completes when [`Broker::readiness`] first succeeds.

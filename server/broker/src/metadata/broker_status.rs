@@ -87,6 +87,13 @@ impl BrokerStatus {
         broker.is_some_and(|broker| self.incarnations().is_current(broker.incarnation))
     }
 
+    /// Whether the image has this broker unfenced, so that Metadata responses list it. The
+    /// controller's heartbeat response can say so before the record arrives.
+    pub(crate) fn is_visible(&self, image: &MetadataImage) -> bool {
+        let broker = image.broker(self.registration.broker_id);
+        self.is_registered(image) && broker.is_some_and(|it| !it.fenced)
+    }
+
     /// Whether another process has registered with this broker's id. The image must have contained
     /// a registration of this process before.
     pub(crate) fn is_displaced(&self, image: &MetadataImage) -> bool {

@@ -228,6 +228,18 @@ async fn bind<I: Io>(
     Ok((listener, bound))
 }
 
+/// Waits until the broker is unfenced, also in its own metadata. librdkafka may never connect
+/// again after a response that lists no broker.
+async fn wait_until_visible<I: Io>(metadata: &crate::metadata::Metadata<I>) {
+    metadata.status.wait_until_unfenced().await;
+    let mut images = metadata.cache.watch_image();
+    while !metadata.status.is_visible(&metadata.cache.image()) {
+        if images.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+    }
+}
+
 /// Waits until a cluster node knows whom the listener admits.
 async fn wait_for_metadata<I: Io>(
     broker: &Broker<I>,
@@ -237,7 +249,7 @@ async fn wait_for_metadata<I: Io>(
     let metadata = &broker.metadata;
     match metadata.raft.quorum() {
         // Until the broker is unfenced, it could also serve stale metadata to clients.
-        Some(_) if !listener.is_for_controllers => metadata.status.wait_until_unfenced().await,
+        Some(_) if !listener.is_for_controllers => wait_until_visible(metadata).await,
         Some(quorum) if has_tls => {
             Box::pin(quorum.wait_for_first_fetch(|| metadata.cache.applied_offset())).await;
         }

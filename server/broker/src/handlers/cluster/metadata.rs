@@ -177,12 +177,12 @@ impl View<'_> {
             .collect()
     }
 
-    /// The unfenced brokers, or else the one that is `stopping`. After an empty list, librdkafka
-    /// discards its brokers and may never connect again.
+    /// The unfenced brokers. The last one to stop lists all registered brokers instead, because any
+    /// of them may return first. After an empty list, librdkafka may never connect again.
     fn brokers(&self, stopping: Option<i32>) -> Vec<MetadataResponseBroker> {
-        let last = stopping.filter(|_| self.image.alive_brokers().next().is_none());
-        let last = last.and_then(|id| self.image.broker(id));
-        let shown = self.image.alive_brokers().chain(last).filter_map(|broker| {
+        let is_last = stopping.is_some_and(|id| self.image.alive_brokers().all(|it| it.id == id));
+        let shown = self.image.brokers().filter(|it| is_last || !it.fenced);
+        let shown = shown.filter_map(|broker| {
             let endpoint = broker.endpoint(self.listener)?;
             Some(MetadataResponseBroker {
                 node_id: broker.id,

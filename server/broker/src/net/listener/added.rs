@@ -65,7 +65,7 @@ impl<I: Io> Added<I> {
         let (metadata, mut image) = (&broker.metadata, broker.metadata.cache.watch_image());
         if metadata.raft.quorum().is_some() {
             // Older metadata could bring back a listener that was removed.
-            metadata.status.wait_until_unfenced().await;
+            super::wait_until_visible(metadata).await;
         }
         loop {
             let applied = metadata.own_configs();
