@@ -33,7 +33,8 @@ pub const TOPIC_NAME: &str = "errors.deadletterqueue.topic.name";
 pub const TOPIC_ENABLE: &str = "errors.deadletterqueue.group.enable";
 /// The group key that adds each record's key and value.
 pub const COPY_ENABLE: &str = "errors.deadletterqueue.copy.record.enable";
-const AUTO_CREATE: &str = "errors.deadletterqueue.auto.create.topics.enable";
+/// The broker key with which a missing topic is created.
+pub const AUTO_CREATE: &str = "errors.deadletterqueue.auto.create.topics.enable";
 const NAME_PREFIX: &str = "errors.deadletterqueue.topic.name.prefix";
 
 /// The headers of a dead letter, in their order: the record's topic, partition and offset, the

@@ -11,6 +11,7 @@ use ottla_client::{
     producer::{Producer, Record},
     share::{Outcome, ShareConsumer},
 };
+use ottla_core::share::dead_letters::HEADERS;
 use ottla_io::real;
 
 use crate::{
@@ -47,6 +48,13 @@ fn ottla(broker: &Process, words: &str, input: &str) -> Result<String, String> {
         true => Ok(String::from_utf8(output.stdout).unwrap()),
         false => Err(String::from_utf8(output.stderr).unwrap()),
     }
+}
+
+pub(crate) fn doctor(broker: &Process) -> String {
+    let output = Command::new(binary())
+        .args(["doctor", "--json", "-b", &broker.address()])
+        .output();
+    String::from_utf8(output.unwrap().stdout).unwrap()
 }
 
 /// Rejects the values that start with `bad`, until it has got `last`. Returns all values.
@@ -99,6 +107,7 @@ fn rejected_record_waits_across_a_kill_until_its_topic_is_usable_and_can_be_sent
     let has_logged =
         |broker: &Process, text| until(text, || broker.errors().contains(text).then_some(()));
     has_logged(&broker, "topic dlq.jobs does not exist");
+    assert!(doctor(&broker).contains("dlq.jobs of group workers does not exist"));
     broker.kill();
 
     let broker = Process::start(&data, port, &KEYS);
@@ -110,7 +119,9 @@ fn rejected_record_waits_across_a_kill_until_its_topic_is_usable_and_can_be_sent
         "does not have errors.deadletterqueue.group.enable=true",
     );
     let enable = "config set --topic dlq.jobs errors.deadletterqueue.group.enable=true";
+    assert!(doctor(&broker).contains("does not accept dead letters"));
     ottla(&broker, enable, "").unwrap();
+    assert!(!doctor(&broker).contains("dead-letter"));
     let listed = until("the dead letters", || {
         let listed = ottla(&broker, "group dead-letters workers", "").unwrap();
         let words = |line: &str| Vec::from_iter(line.split_whitespace()).join(" ");
@@ -150,6 +161,31 @@ fn rejected_record_waits_across_a_kill_until_its_topic_is_usable_and_can_be_sent
     backfill.unwrap();
     let error = ottla(&broker, "group resend workers 0:0 --yes", "").unwrap_err();
     assert!(error.contains("no longer has that record"), "{error}");
+    ottla(&broker, "group resend workers 0:0 --yes --unverified", "").unwrap_err();
+
+    // Kafka writes no topic id, and the original of the copy is deleted.
+    let address = broker.address();
+    let of_kafka = real::run(|io| async move {
+        let producer = Producer::builder(io, [&address]).build().unwrap();
+        for mut record in [Record::to("dlq.jobs"), Record::to("dlq.jobs").value("copy")] {
+            for (key, value) in HEADERS.into_iter().zip(["jobs", "0", "1", "workers"]) {
+                record = record.header(key, value);
+            }
+            producer.send(record).await.unwrap();
+        }
+    });
+    of_kafka.unwrap();
+    for (letter, value) in [("0:3", "other"), ("0:4", "copy")] {
+        let resend = format!("group resend workers {letter} --yes");
+        let error = ottla(&broker, &resend, "").unwrap_err();
+        assert!(
+            error.contains(&format!("{letter} cannot be verified")),
+            "{error}"
+        );
+        ottla(&broker, &format!("{resend} --unverified"), "").unwrap();
+        let all = ottla(&broker, "consume jobs --from-beginning --exit", "").unwrap();
+        assert_eq!(all.lines().last(), Some(value));
+    }
 }
 
 #[test]
@@ -178,6 +214,6 @@ fn aborted_record_is_not_sent_again() {
         let listed = ottla(&broker, "group dead-letters workers", "").unwrap();
         listed.contains("0:0").then_some(())
     });
-    let error = ottla(&broker, "group resend workers 0:0 --yes", "").unwrap_err();
+    let error = ottla(&broker, "group resend workers 0:0 --yes --unverified", "").unwrap_err();
     assert!(error.contains("the record of 0:0 is aborted"), "{error}");
 }

@@ -121,6 +121,8 @@ fn standalone_node_follows_dynamic_cordons_across_a_restart() {
     assert_eq!(cordon(&mut client, APPEND, "b"), ErrorCode::None);
     await_placement(&mut client, ErrorCode::InvalidReplicationFactor);
 
+    assert!(crate::dead_letters::doctor(&node).contains("cordoned log directories"));
+
     node.kill();
     let (_node, mut client) = start_in(&root);
     await_placement(&mut client, ErrorCode::InvalidReplicationFactor);

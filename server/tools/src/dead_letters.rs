@@ -99,6 +99,30 @@ pub struct Reader {
     topic: String,
 }
 
+/// Why a dead letter's record is not sent again.
+#[derive(Debug)]
+pub enum RecoveryError {
+    /// The cluster could not be read.
+    Failed(String),
+    /// The record is missing, aborted, or perhaps not the one that the group gave up.
+    Refused(String),
+}
+
+impl From<String> for RecoveryError {
+    fn from(cause: String) -> Self {
+        Self::Failed(cause)
+    }
+}
+
+/// What a source partition has at a dead letter's offset.
+enum Original {
+    Gone,
+    Found {
+        record: Box<ConsumerRecord>,
+        is_certain: bool,
+    },
+}
+
 /// Reads ranges of offsets, at one isolation level.
 struct Cursor {
     consumer: Consumer<RealIo>,
@@ -140,63 +164,92 @@ impl Reader {
 
     /// The dead letter, and its record as it must be produced again. The original is preferred,
     /// because the copy in a dead letter lacks its headers.
-    pub async fn recover(&mut self, id: LetterId) -> Result<(DeadLetter, Record), String> {
+    pub async fn recover(
+        &mut self,
+        id: LetterId,
+        allows_unverified: bool,
+    ) -> Result<(DeadLetter, Record), RecoveryError> {
         let partition = TopicPartition::new(self.topic.as_str(), id.partition);
         let copy = self.all.record_at(&partition, id.offset).await?;
         let found = copy.and_then(|it| Some((DeadLetter::parse(&it, &self.group)?, it)));
         let (letter, copy) = found.ok_or_else(|| {
-            format!(
-                "{id} of {} is not a dead letter of group {}",
-                self.topic, self.group
-            )
+            let (topic, group) = (&self.topic, &self.group);
+            RecoveryError::Refused(format!(
+                "{id} of {topic} is not a dead letter of group {group}"
+            ))
         })?;
-        let has_copy = copy.key.is_some() || copy.value.is_some();
-        let original = self.original(&letter, &copy).await?;
-        let mut record = Record::to(letter.source.topic.clone()).partition(letter.source.partition);
-        (record.key, record.value, record.headers) = match original {
-            Some(it) => (it.key, it.value, it.headers),
-            None if has_copy => (copy.key, copy.value, Vec::new()),
-            None => {
-                return Err(format!(
-                    "{id} has no copy of its record, and {} no longer has that record at offset {}",
-                    letter.source, letter.offset
-                ));
+        let (source, offset) = (&letter.source, letter.offset);
+        let unverified = |why: String| match allows_unverified {
+            true => Ok(()),
+            false => Err(RecoveryError::Refused(format!(
+                "{id} cannot be verified: {why}. Check the record, and then use `ottla group resend --unverified`"
+            ))),
+        };
+        let mut record = Record::to(source.topic.clone()).partition(source.partition);
+        (record.key, record.value, record.headers) = match self.original(&letter, &copy).await? {
+            Original::Gone if has_contents(&copy) => {
+                unverified(format!(
+                    "{source} no longer has its record at offset {offset}, so its copy may be of an aborted transaction"
+                ))?;
+                (copy.key, copy.value, Vec::new())
+            }
+            Original::Gone => {
+                return Err(RecoveryError::Refused(format!(
+                    "{id} has no copy of its record, and {source} no longer has that record at offset {offset}"
+                )));
+            }
+            Original::Found { record, is_certain } => {
+                if self.committed.record_at(source, offset).await?.is_none() {
+                    return Err(RecoveryError::Refused(format!(
+                        "the record of {id} is aborted, or behind an open transaction of {source}"
+                    )));
+                }
+                if !is_certain {
+                    unverified(format!(
+                        "it has neither a copy nor a topic id, so offset {offset} of {source} is another record if the topic was created again"
+                    ))?;
+                }
+                (record.key, record.value, record.headers)
             }
         };
         Ok((letter, record))
     }
 
-    /// The record that a dead letter stands for, if it still exists. A topic that was created again
-    /// has another one at that offset.
+    /// Looks for the record that a dead letter stands for. A topic that was created again has
+    /// another one at that offset.
     async fn original(
         &mut self,
         letter: &DeadLetter,
         copy: &ConsumerRecord,
-    ) -> Result<Option<ConsumerRecord>, String> {
-        let (source, offset) = (&letter.source, letter.offset);
-        let Some(found) = self.all.record_at(source, offset).await? else {
-            return Ok(None);
+    ) -> Result<Original, String> {
+        let source = &letter.source;
+        let Some(record) = self.all.record_at(source, letter.offset).await? else {
+            return Ok(Original::Gone);
         };
         let id = copy.headers.iter().rfind(|it| it.key == TOPIC_ID_HEADER);
-        let is_original = match id.and_then(|it| it.value.as_deref()) {
-            _ if copy.key.is_some() || copy.value.is_some() => {
-                (&found.key, &found.value) == (&copy.key, &copy.value)
+        let is_same = match id.and_then(|it| it.value.as_deref()) {
+            _ if has_contents(copy) => {
+                Some((&record.key, &record.value) == (&copy.key, &copy.value))
             }
             Some(id) => {
                 let topic = self.admin.describe_topic(source.topic.clone()).await;
                 let topic = topic.map_err(|error| format!("{source}: {error}"))?;
-                topic.id.to_string().as_bytes() == id
+                Some(topic.id.to_string().as_bytes() == id)
             }
-            None => found.timestamp <= copy.timestamp,
+            None => None,
         };
-        if is_original && self.committed.record_at(source, offset).await?.is_none() {
-            return Err(format!(
-                "the record of {} is aborted, or behind an open transaction of {source}",
-                letter.id
-            ));
-        }
-        Ok(is_original.then_some(found))
+        Ok(match is_same {
+            Some(false) => Original::Gone,
+            _ => Original::Found {
+                record: record.into(),
+                is_certain: is_same.is_some(),
+            },
+        })
     }
+}
+
+fn has_contents(letter: &ConsumerRecord) -> bool {
+    letter.key.is_some() || letter.value.is_some()
 }
 
 impl Cursor {

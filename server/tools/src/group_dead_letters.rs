@@ -17,7 +17,7 @@ use serde_json::json;
 
 use super::{
     connection::Session,
-    dead_letters::{self, DeadLetter, LetterId, Reader},
+    dead_letters::{self, DeadLetter, LetterId, Reader, RecoveryError},
     tool::{self, Failure},
 };
 
@@ -40,6 +40,10 @@ pub(crate) struct ResendArgs {
     /// The dead letters, as `ottla group dead-letters` lists them.
     #[arg(required = true, value_name = "PARTITION:OFFSET")]
     letters: Vec<LetterId>,
+    /// Also send a copy whose original is deleted, which may be of an aborted transaction, and the
+    /// record at the offset of a dead letter that has neither a copy nor a topic id.
+    #[arg(long)]
+    unverified: bool,
     /// Do not ask for confirmation.
     #[arg(long, short)]
     yes: bool,
@@ -122,7 +126,10 @@ pub(crate) async fn resend(
     let (mut reader, _) = open(session, admin, &args.group).await?;
     let (mut recovered, mut seen) = (Vec::new(), BTreeSet::new());
     for id in args.letters {
-        let (letter, record) = reader.recover(id).await.map_err(Failure::new)?;
+        let result = reader.recover(id, args.unverified).await;
+        let (letter, record) = result.map_err(
+            |(RecoveryError::Failed(why) | RecoveryError::Refused(why))| Failure::new(why),
+        )?;
         // A failover can write a record's dead letter twice.
         if seen.insert((letter.source.clone(), letter.offset)) {
             recovered.push((letter, record));

@@ -1,6 +1,6 @@
 //! Lists a share group's dead letters, and sends a record again.
 
-use ottla_tools::dead_letters::{self, DeadLetter, LetterId, Reader};
+use ottla_tools::dead_letters::{self, DeadLetter, LetterId, Reader, RecoveryError};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -53,6 +53,12 @@ pub(super) async fn resend(identity: &Identity, request: ResendRequest) -> Reply
     let opened = open(identity, &request.group).await?;
     let none = || ApiError::invalid("the group has no dead-letter topic");
     let (_, mut reader) = opened.ok_or_else(none)?;
-    let (_, record) = reader.recover(id).await.map_err(ApiError::upstream)?;
+    let (_, record) = reader
+        .recover(id, false)
+        .await
+        .map_err(|error| match error {
+            RecoveryError::Failed(cause) => ApiError::upstream(cause),
+            RecoveryError::Refused(why) => ApiError::invalid(why),
+        })?;
     produce::send(identity, record).await
 }

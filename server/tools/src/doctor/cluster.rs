@@ -6,9 +6,10 @@ use ottla_client::{
     Str,
     admin::{Admin, ConfigEntry, ConfigResource, ConfigSource},
 };
+use ottla_core::share::dead_letters::AUTO_CREATE;
 use ottla_io::{Clock as _, real::RealIo};
 
-use super::{disks, findings::Findings, listeners::is_loopback, settings, store};
+use super::{dead_letters, disks, findings::Findings, listeners::is_loopback, settings, store};
 use crate::{
     connection::Session,
     health::{self, Health, Node, State},
@@ -51,8 +52,12 @@ pub(super) async fn check(
         .filter(|node| node.unfenced && node.state != State::Down)
         .map(|node| node.id)
         .collect();
+    let mut creates_dead_letter_topics = true;
     for id in &live {
-        check_broker(&admin, *id, has_peers, findings).await;
+        let entries = check_settings(&admin, *id, has_peers, findings).await;
+        creates_dead_letter_topics &=
+            value(&entries, AUTO_CREATE).is_some_and(|it| it.eq_ignore_ascii_case("true"));
+        check_disks(&admin, *id, findings).await;
     }
     store::check_brokers(&admin, &live, findings).await;
     if brokers.iter().any(|it| it.rack.is_some()) && brokers.iter().any(|it| it.rack.is_none()) {
@@ -62,6 +67,9 @@ pub(super) async fn check(
     findings.ok_unless_reported("settings", "no risky setting was found");
     if let Err(failure) = check_topics(&admin, has_peers, findings).await {
         unchecked(&format!("the topics: {}", failure.message()), findings);
+    }
+    if let Err(error) = dead_letters::check(&admin, creates_dead_letter_topics, findings).await {
+        unchecked(&format!("the dead-letter topics: {error}"), findings);
     }
     Ok(())
 }
@@ -174,25 +182,41 @@ fn value(entries: &[ConfigEntry], key: &str) -> Option<String> {
     entry.value.as_deref().map(str::to_owned)
 }
 
-async fn check_broker(admin: &Admin<RealIo>, id: i32, has_peers: bool, findings: &mut Findings) {
-    match admin
+/// Returns the broker's settings, as far as they can be read.
+async fn check_settings(
+    admin: &Admin<RealIo>,
+    id: i32,
+    has_peers: bool,
+    findings: &mut Findings,
+) -> Vec<ConfigEntry> {
+    let entries = match admin
         .describe_configs(&ConfigResource::broker(id), None)
         .await
     {
-        Ok(entries) => {
-            settings::check(&|key| value(&entries, key), has_peers, findings);
-            // Apache Kafka does not sync by default, so only an explicit value is reported.
-            let mut set = entries
-                .iter()
-                .filter(|it| it.source != ConfigSource::Default);
-            if set.any(|it| {
-                it.name == "log.flush.interval.messages" && it.value.as_deref() != Some("1")
-            }) {
-                settings::warn_of_unsynced_writes(findings);
-            }
+        Ok(entries) => entries,
+        Err(error) => {
+            unchecked(&format!("the settings of broker {id}: {error}"), findings);
+            return Vec::new();
         }
-        Err(error) => unchecked(&format!("the settings of broker {id}: {error}"), findings),
+    };
+    settings::check(&|key| value(&entries, key), has_peers, findings);
+    // Apache Kafka does not sync by default, so only an explicit value is reported.
+    let mut set = entries
+        .iter()
+        .filter(|it| it.source != ConfigSource::Default);
+    if set.any(|it| it.name == "log.flush.interval.messages" && it.value.as_deref() != Some("1")) {
+        settings::warn_of_unsynced_writes(findings);
     }
+    if let Some(dirs) = value(&entries, "cordoned.log.dirs").filter(|it| !it.is_empty()) {
+        let message =
+            format!("broker {id} gets no new replicas in its cordoned log directories ({dirs})");
+        let remedy = "finish draining them, or remove them from cordoned.log.dirs";
+        findings.warning("settings", message, remedy);
+    }
+    entries
+}
+
+async fn check_disks(admin: &Admin<RealIo>, id: i32, findings: &mut Findings) {
     let described = admin
         .describe_log_dirs(&[id])
         .await

@@ -2,6 +2,7 @@
 //! each problem.
 
 mod cluster;
+mod dead_letters;
 mod disks;
 mod findings;
 mod host;
