@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | the lease covers the check, and is confirmed beyond the time when that began | confirmed |
 //! | the lease does not cover it, and the replica is offline, deleted or not the leader | that error |
-//! | the ISR has `min.insync.replicas`, and every follower in the maximal ISR (every follower, if the topic allows unclean elections) has sent a fetch since the check began | confirmed |
+//! | the ISR has `min.insync.replicas`, and every follower, also outside the ISR, has sent a fetch since the check began | confirmed |
 //! | [`LOG_END_SYNC_TIMEOUT`] has passed | [`QueryError::EndUnknown`] |
 //! | otherwise | retry |
 //!

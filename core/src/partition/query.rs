@@ -293,13 +293,13 @@ impl Partition {
         }
     }
 
-    /// Whether every replica eligible for election has fetched from this leader after `then`. If
-    /// so, no newer leader existed at that time.
+    /// Whether every other replica has fetched from this leader after `then`. If so, no newer
+    /// leader existed at that time. The ISR is not enough, because an operator can force the
+    /// election of any replica.
     pub fn is_leadership_confirmed_since(&self, then: Instant) -> Result<bool, QueryError> {
         self.check_online()?;
         self.check_readable(None)?;
-        let may_be_deposed_uncleanly = self.config.consent.allows_unclean_elections
-            && self.replication.not_heard_since(then).next().is_some();
+        let may_be_deposed_uncleanly = self.replication.not_heard_since(then).next().is_some();
         Ok(!may_be_deposed_uncleanly && self.replication.is_leadership_confirmed_since(then))
     }
 

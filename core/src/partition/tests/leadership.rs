@@ -126,7 +126,7 @@ proptest! {
                         leader.on_fetch(id, sent);
                     }
                 }
-                Action::Elect(id) if is_proposing || id == 2 && now >= leader.confirmed_until => {
+                Action::Elect(id) if is_proposing || now >= leader.confirmed_until => {
                     successor = successor.or(Some(id));
                 }
                 Action::Learn(leads_again) if successor.is_some() && !knows => {
@@ -173,7 +173,7 @@ fn leased_check_waits_for_either_a_confirmation_or_the_followers() {
         assert_eq!(leader.poll(&mut check), Ok(false));
         let later = leader.pass(TICK);
         match by_followers {
-            true => leader.on_fetch(2, later),
+            true => [2, 3].into_iter().for_each(|id| leader.on_fetch(id, later)),
             false => leader.confirmed_until = later,
         }
         leader.pass(TICK);
@@ -193,19 +193,16 @@ fn only_replica_needs_no_confirmation() {
 }
 
 #[test]
-fn unclean_elections_make_every_replica_a_possible_successor() {
-    for allows_unclean_elections in [false, true] {
-        let mut leader = Leader::new();
-        leader.partition.config.consent.allows_unclean_elections = allows_unclean_elections;
-        let (mut check, mut leased) = (leader.begin(false), leader.begin(true));
-        let later = leader.pass(TICK);
-        leader.on_fetch(2, later);
-        assert_eq!(leader.poll(&mut check), Ok(!allows_unclean_elections));
-        leader.confirmed_until = later;
-        assert_eq!(leader.poll(&mut leased), Ok(true));
-        leader.on_fetch(3, later);
-        assert_eq!(leader.poll(&mut check), Ok(true));
-    }
+fn replica_outside_the_isr_is_a_possible_successor() {
+    let mut leader = Leader::new();
+    let (mut check, mut leased) = (leader.begin(false), leader.begin(true));
+    let later = leader.pass(TICK);
+    leader.on_fetch(2, later);
+    assert_eq!(leader.poll(&mut check), Ok(false));
+    leader.confirmed_until = later;
+    assert_eq!(leader.poll(&mut leased), Ok(true));
+    leader.on_fetch(3, later);
+    assert_eq!(leader.poll(&mut check), Ok(true));
 }
 
 #[test]
