@@ -201,8 +201,10 @@ impl GroundTruth {
         if !losses.abandoned.remove(&key) && !is_unclean(before, now) {
             return;
         }
-        let is_permitted =
-            losses.requested.remove(dir) || allows_unclean(image, &self.cluster.scenario, topic);
+        let scenario = &self.cluster.scenario;
+        let is_permitted = losses.requested.remove(dir)
+            || scenario.forced_topic() == Some(topic)
+            || allows_unclean(image, scenario, topic);
         if losses.has_converged || !is_permitted {
             return;
         }

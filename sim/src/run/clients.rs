@@ -92,6 +92,8 @@ pub(super) enum Role {
     Provisioner,
     /// Reassigns partitions and upgrades features.
     Operator,
+    /// Forces unclean elections.
+    Elector,
     /// A process of an application under test.
     Application,
 }
@@ -117,6 +119,7 @@ impl Role {
             "inspector" => Self::Inspector,
             "provisioner" => Self::Provisioner,
             "operator" => Self::Operator,
+            "elector" => Self::Elector,
             _ => Self::Consumer,
         }
     }
@@ -178,7 +181,7 @@ impl Harness {
         let stop = match client.role {
             _ if period.is_some_and(|it| it.until.is_some()) => client.leaves.subscribe(),
             Role::Copier => self.stops().copiers.subscribe(),
-            Role::Admin | Role::Tenant | Role::Operator | Role::Provisioner => {
+            Role::Admin | Role::Tenant | Role::Operator | Role::Elector | Role::Provisioner => {
                 self.stops().admins.subscribe()
             }
             role if role.is_in_ledger() => self.stops().groups.subscribe(),
@@ -317,6 +320,7 @@ impl Harness {
             | Role::Streamer
             | Role::Inspector
             | Role::Operator
+            | Role::Elector
             | Role::Provisioner => self.model_task(client, number, io, random, stop),
             Role::Malformed => {
                 let plan = FaultyProducerPlan {
@@ -380,6 +384,10 @@ impl Harness {
             }
             Role::Operator => {
                 operator::run(own, self.scenario().topics.clone(), random, stop).boxed()
+            }
+            Role::Elector => {
+                let topic = self.scenario().forced_topic().unwrap_or_default();
+                operator::force_elections(own, topic.to_owned(), random, stop).boxed()
             }
             Role::Inspector => inspector::run(
                 ModelClient {

@@ -108,9 +108,7 @@ impl Harness {
         let Some(admin) = consumer::admin(io.clone(), &self.bootstrap()) else {
             return;
         };
-        // These cost the same in every run, so most short runs leave them out.
-        let has_probes = self.scenario().expect.idle_checks
-            || self.world().random("probes of the logs").chance(1, 5);
+        let has_probes = self.scenario().expect.log_probes;
         self.servers()[0].record_truncations();
         let mut unreadable = BTreeSet::new();
         for partition in self.partitions() {

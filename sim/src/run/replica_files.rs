@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use ottla::quorum::METADATA_PARTITION_DIR;
 use ottla_core::log::{FileName, index::txn};
 
 use super::{harness::Harness, retention::RETENTION_TIMEOUT};
@@ -62,7 +63,10 @@ impl Harness {
         ground_truth::with(|it| it.check_all_replicas());
         let now = ground_truth::with(|it| it.slowest_clock()).unwrap_or(0);
         let replicas = ground_truth::with(|it| it.replicas()).unwrap_or_default();
-        for (dir, id) in replicas.into_iter().filter(|it| !self.is_destroyed(&it.0)) {
+        let running = (1..).zip(self.servers()).filter(|it| it.1.is_ready());
+        let metadata_logs = running.map(|(id, _)| (METADATA_PARTITION_DIR.to_owned(), id));
+        let all = Vec::from_iter(replicas.into_iter().chain(metadata_logs));
+        for (dir, id) in all.into_iter().filter(|it| !self.is_destroyed(&it.0)) {
             let server = &self.servers()[id as usize - 1];
             let on_node =
                 |(invariant, detail)| (invariant, format!("on {}, {detail}", server.node().name()));

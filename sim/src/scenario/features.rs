@@ -40,6 +40,8 @@ impl Scenario {
             && random.chance(1, 8);
         self.add_schedule(random);
         self.save_time(random);
+        // These cost the same in every run, and meet no fault.
+        self.expect.log_probes = SimRandom::new(seed, "probes of the logs").chance(1, 5);
         // An older release gets the feature at an unknown time.
         self.workload.dead_letters = self.workload.sharers > 0
             && self.cluster.release.is_none()
@@ -60,6 +62,10 @@ impl Scenario {
                 partitions: 1,
                 ..self.topics[0].clone()
             });
+        }
+        if self.topics[0].may_lose_records() && SimRandom::new(seed, "electors").chance(1, 2) {
+            self.topics[0].config.remove(super::UNCLEAN_ELECTION);
+            self.workload.electors = 1;
         }
         // Only in the short runs, which are three quarters of all.
         if !self.expect.idle_checks && random.chance(1, 15) {

@@ -33,6 +33,9 @@ const JOURNAL_BYTES: [u32; 5] = [0, 32 << 10, 32 << 10, 128 << 10, 1 << 20];
 const RECORDER_ONE_IN: u64 = 3;
 const RECORDER_BYTES: [u32; 4] = [64 << 10, 256 << 10, 256 << 10, 4 << 20];
 
+/// The time without new faults between two rounds.
+const ROUND_PAUSE: Duration = Duration::from_secs(2);
+
 impl Scenario {
     /// Generates a single-broker scenario from a seed. The enabled fault kinds are random too
     /// (swarm testing), so that rare combinations occur often.
@@ -120,6 +123,32 @@ impl Scenario {
         self.drop_impossible_faults();
         self.expect.acknowledged_min = 0;
         self.aim_faults(focus, random);
+        if random.chance(1, 8) {
+            self.repeat_faults(random.pick(&[2, 3]));
+        }
+    }
+
+    /// Runs the faults several times, with a pause for recovery, so that they share one start and
+    /// one final phase. A later round meets the state that the earlier ones have left.
+    fn repeat_faults(&mut self, rounds: u32) {
+        let round = self.workload.duration.0 + ROUND_PAUSE;
+        self.workload.duration.0 += round * (rounds - 1);
+        for mut fault in std::mem::take(&mut self.faults) {
+            // A second damaged replica could lose data, and a clock stays wrong.
+            let is_clock_fault = fault.fault.is_clock_fault();
+            let times = if is_clock_fault || fault.fault.is_damage() {
+                1
+            } else {
+                rounds
+            };
+            if is_clock_fault {
+                fault.lasts = self.workload.duration;
+            }
+            self.faults.extend((0..times).map(|nth| Fault {
+                at: Span(fault.at.0 + round * nth),
+                ..fault.clone()
+            }));
+        }
     }
 
     /// Makes timeouts expire during a short fault, and varies what a commit and an election need.
@@ -410,6 +439,7 @@ fn random_workload(random: &mut SimRandom) -> Workload {
         inspectors: 0,
         provisioners: 0,
         operators: 0,
+        electors: 0,
         producer_config: BTreeMap::new(),
         member_config: BTreeMap::new(),
         duration: Span(Duration::from_secs(random.within(6..=20))),

@@ -69,10 +69,17 @@ impl Scenario {
             .min(replicas)
     }
 
+    /// The topic in which the electors force unclean elections.
+    pub(crate) fn forced_topic(&self) -> Option<&str> {
+        let topic = self.topics.first().filter(|_| self.workload.electors > 0)?;
+        Some(&topic.name)
+    }
+
     /// Whether every committed record must be on disk, and survive every fault of the scenario.
     pub(crate) fn expects_durability(&self) -> bool {
         let is_weakened = |it: &Topic| it.may_lose_records() || self.defers_syncs(&it.name);
         !self.expect.damaged
+            && self.forced_topic().is_none()
             && !self.topics.iter().any(is_weakened)
             && self.broker_values(UNCLEAN_ELECTION).next().is_none()
     }

@@ -139,6 +139,8 @@ pub struct Expect {
     /// Whether the run ends with the checks that need half a virtual minute of an idle cluster: a
     /// stable group, retention, and the liveness probes.
     pub idle_checks: bool,
+    /// Whether the final read includes the timestamp lookups and the pipelined requests.
+    pub log_probes: bool,
 }
 
 impl Default for Expect {
@@ -152,6 +154,7 @@ impl Default for Expect {
             damaged: false,
             staggered_cache_losses: false,
             idle_checks: true,
+            log_probes: true,
         }
     }
 }
@@ -390,6 +393,7 @@ impl Scenario {
                 ("inspector", self.workload.inspectors),
                 ("operator", self.workload.operators),
                 ("provisioner", self.workload.provisioners),
+                ("elector", self.workload.electors),
             ])
             .flat_map(|(kind, count)| (1..=count).map(move |number| format!("{kind}{number}")));
         let brokers = self.cluster.names().into_iter();

@@ -272,6 +272,9 @@ impl Review {
                 "deletes_records has no effect without admins",
             );
         }
+        if workload.electors > 0 && scenario.cluster.brokers < 2 {
+            self.warn(&["workload", "electors"], "electors need a second broker");
+        }
         if workload.operators > 0
             && scenario.cluster.brokers < 2
             && scenario.cluster.release.is_none()

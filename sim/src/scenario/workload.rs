@@ -96,6 +96,10 @@ pub struct Workload {
     /// The number of clients that start, replace and cancel reassignments, and upgrade features.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub operators: u32,
+    /// The number of clients that force an unclean election when a partition of the first topic
+    /// has no leader.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub electors: u32,
     /// The number of clients that set up and remove topics and groups of their own.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub provisioners: u32,
@@ -183,6 +187,7 @@ impl Workload {
             inspectors: 0,
             provisioners: 0,
             operators: 0,
+            electors: 0,
             producer_config: BTreeMap::new(),
             member_config: BTreeMap::new(),
             assignor: AssignorKind::default(),

@@ -21,6 +21,9 @@ const MIN_ISR: &str = "min.insync.replicas";
 /// How long the operator follows the progress of a move.
 const WATCH_TIME: Duration = Duration::from_secs(1);
 
+/// How long an elector waits for a broker before it tries another.
+const ATTEMPT_TIME: Duration = Duration::from_millis(500);
+
 /// Runs until `stop` is set.
 pub(crate) async fn run(
     client: ModelClient,
@@ -48,6 +51,38 @@ pub(crate) async fn run(
             _ => reassign(&client, &admin, &mut random).await,
         }
         client.io.sleep(random.micros(10_000..=600_000)).await;
+    }
+}
+
+/// Forces an unclean election for each partition of `topic` that it sees without a leader.
+pub(crate) async fn force_elections(
+    client: ModelClient,
+    topic: String,
+    mut random: SimRandom,
+    stop: watch::Receiver<bool>,
+) {
+    let addresses = Vec::from_iter(client.bootstrap.split(','));
+    while !*stop.borrow() {
+        // Like a command, each attempt has its own connections.
+        if let Some(admin) = consumer::admin(client.io.clone(), random.pick(&addresses)) {
+            let attempt = Box::pin(force_election(&admin, &topic));
+            client.io.timeout(ATTEMPT_TIME, attempt).await;
+        }
+        client.io.sleep(random.micros(10_000..=600_000)).await;
+    }
+}
+
+async fn force_election(admin: &Admin<SimIo>, topic: &str) {
+    let described = admin.describe_topic(topic).await;
+    let partitions = described.iter().flat_map(|it| &it.partitions);
+    let leaderless = partitions.filter(|it| it.leader.is_none());
+    let names = Vec::from_iter(leaderless.map(|it| TopicPartition::new(topic, it.index)));
+    if !names.is_empty() {
+        drop(
+            admin
+                .elect_leaders(ElectionType::Unclean, Some(&names))
+                .await,
+        );
     }
 }
 

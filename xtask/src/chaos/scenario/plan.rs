@@ -51,7 +51,12 @@ const HONOURED: [&str; 30] = [
 
 /// Expectations that real runs meet without further work: they have no idle checks, and a wipe is
 /// the only damage that they can do.
-const HONOURED_EXPECTATIONS: [&str; 3] = ["expect.damaged", "expect.idle_checks", "expect.within"];
+const HONOURED_EXPECTATIONS: [&str; 4] = [
+    "expect.damaged",
+    "expect.idle_checks",
+    "expect.log_probes",
+    "expect.within",
+];
 
 /// The keys that are harmless to ignore, each with what real runs do instead.
 const SIMULATOR_ONLY: [(&str, &str); 5] = [
