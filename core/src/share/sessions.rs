@@ -56,6 +56,12 @@ impl Sessions {
         self.sessions.len()
     }
 
+    /// Whether a new session is rejected.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.sessions.len() >= self.capacity
+    }
+
     /// The number of partitions in all sessions together.
     #[doc(hidden)]
     #[must_use]
@@ -74,7 +80,7 @@ impl Sessions {
         epoch: i32,
         connection: u64,
     ) -> Result<(), ErrorCode> {
-        let is_full = self.sessions.len() >= self.capacity;
+        let is_full = self.is_full();
         match (self.sessions.get_mut(key), epoch) {
             (None, 0) if is_full => return Err(ErrorCode::ShareSessionLimitReached),
             (_, 0) => {

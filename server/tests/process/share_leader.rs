@@ -1,12 +1,12 @@
-//! Share groups and ListOffsets on a partition leader that may have been deposed.
+//! Share sessions, and share groups and ListOffsets on a leader that may have been deposed.
 
 use std::time::{Duration, Instant};
 
 use ottla_wire::{
-    Uuid,
+    ErrorCode, Uuid,
     messages::{
-        CreateTopicsRequest, DescribeShareGroupOffsetsRequest, InitializeShareGroupStateRequest,
-        ListOffsetsRequest, ShareFetchRequest,
+        ApiKey, CreateTopicsRequest, DescribeShareGroupOffsetsRequest,
+        InitializeShareGroupStateRequest, ListOffsetsRequest, ShareFetchRequest,
         create_topics_request::{CreatableReplicaAssignment, CreatableTopic},
         describe_share_group_offsets_request::{
             DescribeShareGroupOffsetsRequestGroup, DescribeShareGroupOffsetsRequestTopic,
@@ -20,7 +20,7 @@ use ottla_wire::{
 use crate::{
     broker::Process,
     cluster::{NODES, Ports, settings, start},
-    raw::Raw,
+    raw::{Raw, frame},
 };
 
 /// Repeats a request until its response has the awaited state.
@@ -188,4 +188,30 @@ fn quorum_confirms_a_leader_whose_follower_is_paused() {
             .is_none()
             .then_some(())
     });
+}
+
+#[test]
+fn member_that_waits_for_a_session_gets_the_next_one_that_ends() {
+    let dir = tempfile::tempdir().unwrap();
+    let keys = ["group.share.max.share.sessions=1", "group.share.max.size=1"];
+    let broker = Process::start(&dir.path().join("data"), crate::broker::free_port(), &keys);
+    let open = |member: &str, max_wait_ms| ShareFetchRequest {
+        group_id: Some("workers".into()),
+        member_id: Some(member.into()),
+        max_wait_ms,
+        ..Default::default()
+    };
+    let (mut first, mut second) = (Raw::connect(broker.port), Raw::connect(broker.port));
+    assert_eq!(first.call(1, &open("first", 0)).error_code, 0);
+    let limit = ErrorCode::ShareSessionLimitReached as i16;
+    assert_eq!(second.call(1, &open("second", 0)).error_code, limit);
+    assert!(second.send(&frame(ApiKey::ShareFetch, 1, 1, &open("second", 60_000))));
+    assert_eq!(
+        Raw::connect(broker.port)
+            .call(1, &open("third", 200))
+            .error_code,
+        limit
+    );
+    drop(first);
+    assert_eq!(second.response::<ShareFetchRequest>(1).error_code, 0);
 }

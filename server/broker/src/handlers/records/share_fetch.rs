@@ -37,6 +37,8 @@ use crate::{
 const SESSION_PARTITIONS_MAX: usize = 1 << 16;
 /// Kafka's member ids are UUIDs. Each lock refers to one.
 const MEMBER_ID_BYTES_MAX: usize = 255;
+/// How often a request that waits for a session checks whether one is free.
+const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 const OPEN: i32 = 0;
 const CLOSE: i32 = -1;
@@ -72,12 +74,24 @@ macro_rules! acknowledgements {
 pub(crate) async fn fetch<I: Io>(
     broker: &Arc<Broker<I>>,
     context: &RequestContext,
-    request: ShareFetchRequest,
+    mut request: ShareFetchRequest,
 ) -> ShareFetchResponse {
-    let result = serve_fetch(broker, context, &request).await;
-    // A client would repeat the request at once.
-    if matches!(result, Err((ErrorCode::ShareSessionLimitReached, _))) {
-        broker.io.sleep(max_wait(&request)).await;
+    let io = &broker.io;
+    let deadline = io.now().monotonic.after(max_wait(&request));
+    let rest = || deadline.since(io.now().monotonic);
+    let is_rejected =
+        |it: &Result<_, Failure>| matches!(it, Err((ErrorCode::ShareSessionLimitReached, _)));
+    let mut result = serve_fetch(broker, context, &request).await;
+    // A client would repeat a rejected request at once, so it waits here for a session to end.
+    if is_rejected(&result) {
+        while broker.shares.with_sessions(|it| it.is_full()) && !rest().is_zero() {
+            io.sleep(rest().min(SESSION_POLL_INTERVAL)).await;
+        }
+        request.max_wait_ms = rest().as_millis().try_into().unwrap_or(0);
+        result = serve_fetch(broker, context, &request).await;
+    }
+    if is_rejected(&result) {
+        io.sleep(rest()).await;
     }
     result.unwrap_or_else(|failure| failed!(ShareFetchResponse, failure))
 }
