@@ -111,6 +111,21 @@ pub(crate) struct Audit {
     pub(crate) failed: usize,
 }
 
+impl Audit {
+    /// What each fault has affected, and what the unclean elections meanwhile have given up.
+    pub(crate) fn describe_effects(&self) -> Vec<String> {
+        let elections = self.progress.iter().flat_map(|it| &it.unclean_elections);
+        let elections = elections.map(|(partition, offset)| {
+            format!("an unclean election may lose {partition} from offset {offset} on")
+        });
+        self.effects
+            .iter()
+            .map(ToString::to_string)
+            .chain(elections)
+            .collect()
+    }
+}
+
 /// The details of one event, used to find where two runs of a seed diverge.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TraceEntry {

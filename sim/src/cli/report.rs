@@ -110,7 +110,7 @@ pub(super) fn print(outcome: &Outcome, audit: &Audit, warnings: &[String]) -> bo
         println!("records that failed: {}", audit.failed);
     }
     println!("faults: {}", counts(audit.injected.iter()));
-    for effect in &audit.effects {
+    for effect in audit.describe_effects() {
         println!("  {effect}");
     }
     let mut own = outcome.faults.clone();

@@ -95,7 +95,7 @@ fn untested(scenario: &Scenario, outcome: &Outcome, audit: &Audit) -> Vec<Remark
     remarks
 }
 
-/// The upgrade and the added brokers that the operators did not get to during the workload.
+/// The upgrade, the elections and the added brokers that the workload did not get to.
 fn unfinished(scenario: &Scenario, progress: &Progress) -> Vec<Remark> {
     let (mut remarks, features) = (Vec::new(), &progress.outdated_features);
     let has_upgrade = scenario.cluster.release.is_some() && scenario.workload.operators > 0;
@@ -105,6 +105,18 @@ fn unfinished(scenario: &Scenario, progress: &Progress) -> Vec<Remark> {
             features.join(", ")
         );
         remarks.push(Remark::new(&["cluster", "release"], text));
+    }
+    if let Some(topic) = scenario.forced_topic() {
+        let mut elected = progress
+            .unclean_elections
+            .iter()
+            .filter_map(|it| it.0.rsplit_once('-'));
+        if !elected.any(|it| it.0 == topic) {
+            let text = format!(
+                "the electors forced no election; a partition of {topic} must lose its ISR while another replica is up"
+            );
+            remarks.push(Remark::new(&["workload", "electors"], text));
+        }
     }
     for (name, id) in scenario.cluster.names().iter().zip(1..) {
         if scenario.schedule.contains_key(name) && !progress.hosts.contains(&id) {

@@ -241,6 +241,7 @@ impl GroundTruth {
         let election = (key, now.leader_epoch, offset);
         if !self.cluster.losses.elections.contains(&election) {
             self.cluster.losses.elections.push(election);
+            self.progress.unclean_elections.push((dir.clone(), offset));
             self.record_election((topic_of(dir), key.1), offset..end);
         }
     }

@@ -17,6 +17,8 @@ pub(crate) struct Progress {
     pub(crate) outdated_features: Vec<&'static str>,
     /// The brokers that a partition of the scenario's topics was ever assigned to.
     pub(crate) hosts: BTreeSet<i32>,
+    /// The partition and the first lost offset of each unclean election.
+    pub(crate) unclean_elections: Vec<(String, i64)>,
 }
 
 impl GroundTruth {

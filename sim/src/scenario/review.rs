@@ -97,7 +97,7 @@ impl Review {
             if fault.at > scenario.workload.duration {
                 review.warn(
                     &["faults", &index, "at"],
-                    "the fault starts after workload.duration, and prolongs the workload",
+                    "the fault starts after workload.duration, and prolongs the workload; raise that",
                 );
             }
             let with = &fault.with;

@@ -217,6 +217,23 @@ fn newer_groups_of_an_older_release_are_checked_after_its_upgrade() {
 }
 
 #[test]
+fn electors_must_force_an_election_and_its_loss_is_reported() {
+    let dir = TestDir::new("electors");
+    let file = include_str!("../../../scenarios/leader-deposed-by-a-forced-election.toml");
+    let (status, text) = dir.sim(&["run", &dir.file("s.toml", file), "--strict"]);
+    assert!(
+        status == Some(0) && text.contains("an unclean election may lose events-"),
+        "{text}"
+    );
+    let (without_faults, _) = file.split_once("[[faults]]").unwrap();
+    let (status, text) = dir.sim(&["run", &dir.file("s.toml", without_faults), "--strict"]);
+    assert!(
+        status == Some(1) && text.contains("forced no election"),
+        "{text}"
+    );
+}
+
+#[test]
 fn empty_campaign_and_missing_or_repeated_shard_fail_only_a_strict_command() {
     let dir = TestDir::new("incomplete");
     let sim = |line: &str| dir.sim(&Vec::from_iter(line.split(' ')));
