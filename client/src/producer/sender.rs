@@ -7,7 +7,7 @@ use ottla_io::Io;
 use ottla_wire::{
     ErrorCode, Message, Str, Uuid,
     messages::{
-        InitProducerIdRequest, ProduceRequest, ProduceResponse,
+        InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse,
         produce_request::{PartitionProduceData, TopicProduceData},
     },
 };
@@ -208,7 +208,9 @@ async fn init_producer_id<I: Io>(client: Client<I>, wait: Option<Duration>) -> E
         transaction_timeout_ms: i32::MAX,
         ..Default::default()
     };
-    let result = match client.call_any(i16::MAX, build).await {
+    // Without a controller, only the brokers that have ids left can give one.
+    let is_final = |it: &InitProducerIdResponse| !ErrorCode::from(it.error_code).is_retriable();
+    let result = match client.call_any_until(i16::MAX, build, is_final).await {
         Ok((_, response)) => match BrokerError::check(response.error_code, None) {
             Ok(()) => Ok(ProducerIdentity {
                 id: response.producer_id,
