@@ -35,7 +35,8 @@ pub const TOPIC_ENABLE: &str = "errors.deadletterqueue.group.enable";
 pub const COPY_ENABLE: &str = "errors.deadletterqueue.copy.record.enable";
 /// The broker key with which a missing topic is created.
 pub const AUTO_CREATE: &str = "errors.deadletterqueue.auto.create.topics.enable";
-const NAME_PREFIX: &str = "errors.deadletterqueue.topic.name.prefix";
+/// The broker key with the required start of the topic's name.
+pub const NAME_PREFIX: &str = "errors.deadletterqueue.topic.name.prefix";
 
 /// The headers of a dead letter, in their order: the record's topic, partition and offset, the
 /// group, the delivery count and the cause. All values are text.
@@ -48,8 +49,8 @@ pub const HEADERS: [&str; 6] = [
     "__dlq.errors.message",
 ];
 
-/// The last header of a dead letter without a copy of its record. Kafka lacks it, so that its dead
-/// letters of a deleted topic point at the records of the next topic of that name.
+/// The last header of a dead letter. Kafka lacks it, so that its dead letters of a deleted topic
+/// point at the records of the next topic of that name.
 pub const TOPIC_ID_HEADER: &str = "ottla.topic.id";
 
 /// Consecutive records that a group has given up.
@@ -204,24 +205,20 @@ impl LetterBatch {
         let [topic, id, partition, group] = &self.origin;
         let (at, count) = (offset.to_string(), records.delivery_count.to_string());
         let values: [&str; 7] = [topic, partition, &at, group, &count, cause, id];
-        let all: [RecordHeader<'_>; 7] = core::array::from_fn(|index| RecordHeader {
+        let headers: [RecordHeader<'_>; 7] = core::array::from_fn(|index| RecordHeader {
             key: HEADERS.get(index).unwrap_or(&TOPIC_ID_HEADER).as_bytes(),
             value: Some(values[index].as_bytes()),
         });
-        let headers = match contents {
-            (None, None) => &all[..],
-            _ => &all[..HEADERS.len()],
-        };
-        let fits = self.builder.size_with(contents.0, contents.1, headers) <= self.bytes_max;
-        let ((key, value), headers) = match (fits, self.builder.is_empty()) {
-            (true, _) => (contents, headers),
-            (false, true) => ((None, None), &all[..]),
+        let fits = self.builder.size_with(contents.0, contents.1, &headers) <= self.bytes_max;
+        let (key, value) = match (fits, self.builder.is_empty()) {
+            (true, _) => contents,
+            (false, true) => (None, None),
             (false, false) => return false,
         };
         let next = self.builder.next_offset();
         if self
             .builder
-            .push_at(next, self.now.0, key, value, headers)
+            .push_at(next, self.now.0, key, value, &headers)
             .is_err()
         {
             return false;

@@ -27,7 +27,7 @@ const KEYS: [&str; 4] = [
 ];
 
 /// The command's output, or its error text.
-fn ottla(broker: &Process, words: &str, input: &str) -> Result<String, String> {
+pub(crate) fn ottla(broker: &Process, words: &str, input: &str) -> Result<String, String> {
     let mut command = Command::new(binary());
     command
         .args(words.split(' '))
@@ -147,6 +147,14 @@ fn rejected_record_waits_across_a_kill_until_its_topic_is_usable_and_can_be_sent
 
     // The new topic's records are older than the dead letters, as after a backfill.
     ottla(&broker, "topic delete jobs", "").unwrap();
+    for (letter, missing) in [("0:0", "jobs-0"), ("3:0", "dlq.jobs-3")] {
+        let error =
+            ottla(&broker, &format!("group resend workers {letter} --yes"), "").unwrap_err();
+        assert!(
+            error.contains(&format!(" {missing} does not exist")),
+            "{error}"
+        );
+    }
     ottla(&broker, "topic create jobs", "").unwrap();
     let address = broker.address();
     let backfill = real::run(|io| async move {
@@ -216,4 +224,45 @@ fn aborted_record_is_not_sent_again() {
     });
     let error = ottla(&broker, "group resend workers 0:0 --yes --unverified", "").unwrap_err();
     assert!(error.contains("the record of 0:0 is aborted"), "{error}");
+}
+
+#[test]
+fn equal_record_of_a_recreated_topic_is_not_taken_for_the_original() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Process::start(&dir.path().join("data"), free_port(), &KEYS);
+    let run = |words: &str, input| ottla(&broker, words, input).unwrap();
+    run(
+        "topic create dlq.jobs -c errors.deadletterqueue.group.enable=true",
+        "",
+    );
+    run(
+        "config set --group workers errors.deadletterqueue.copy.record.enable=true",
+        "",
+    );
+    run("produce jobs -H tenant=first", "bad\n");
+    assert_eq!(consume_until(&broker, "bad"), ["bad"]);
+    until("the dead letter", || {
+        run("group dead-letters workers", "")
+            .contains("0:0")
+            .then_some(())
+    });
+    run("topic delete jobs", "");
+    run("produce jobs -H tenant=second", "bad\n");
+    let error = ottla(&broker, "group resend workers 0:0 --yes", "").unwrap_err();
+    assert!(error.contains("0:0 cannot be verified"), "{error}");
+
+    for (change, problem) in [
+        (
+            "--topic dlq.jobs max.message.bytes=100",
+            "max.message.bytes is too small",
+        ),
+        ("--topic dlq.jobs cleanup.policy=compact", "is compacted"),
+        (
+            "--group workers errors.deadletterqueue.topic.name=other",
+            "does not start with dlq.",
+        ),
+    ] {
+        run(&format!("config set {change}"), "");
+        assert!(doctor(&broker).contains(problem), "{change}");
+    }
 }

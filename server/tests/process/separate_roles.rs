@@ -19,8 +19,10 @@ use ottla_wire::{
 use crate::{
     broker::{Process, command, free_port},
     cluster::wait_until_unfenced,
+    dead_letters::ottla,
     misconfigured_nodes::TIMEOUT,
     raw::Raw,
+    share_leader::create,
 };
 
 /// Retries `attempt` until it has a result.
@@ -89,6 +91,46 @@ fn last_broker_to_stop_lists_all_that_may_return() {
     until("the list of both", || (listed() == 2).then_some(()));
     controller.resume();
     assert!(stopping.join().unwrap().success());
+}
+
+#[test]
+fn producer_finds_the_broker_that_has_ids_left_without_a_controller() {
+    let dir = tempfile::tempdir().unwrap();
+    let (controller, brokers) = start(dir.path(), &[], &[&[], &[]]);
+    create(&mut Raw::connect(brokers[0].port), "jobs", &[1]);
+    ottla(&brokers[0], "produce jobs", "first\n").unwrap();
+    until("the second broker's metadata", || {
+        ottla(&brokers[1], "topic describe jobs", "").ok()
+    });
+    controller.kill();
+    for broker in brokers.iter().cycle().take(4) {
+        ottla(broker, "produce jobs", "later\n").unwrap();
+    }
+}
+
+#[test]
+fn replica_without_a_leader_is_not_described_as_complete() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_controller, mut brokers) = start(dir.path(), &["min.insync.replicas=1"], &[&[], &[]]);
+    create(&mut Raw::connect(brokers[0].port), "jobs", &[1, 2]);
+    let (follower, leader) = (brokers.remove(1), brokers.remove(0));
+    let describe = |broker: &Process, key: &str| {
+        let text = ottla(broker, "topic describe jobs --json", "").ok()?;
+        let json: serde_json::Value = serde_json::from_str(&text).unwrap();
+        Some(json["partitions"][0][key].to_string())
+    };
+    follower.freeze();
+    until("the smaller ISR", || {
+        (partitions(&leader, 12, "jobs")[0].isr_nodes == [1]).then_some(())
+    });
+    ottla(&leader, "produce jobs", "unreplicated\n").unwrap();
+    assert!(leader.terminate().success());
+    follower.resume();
+    until("the follower's return", || {
+        let partition = partitions(&follower, 12, "jobs").remove(0);
+        (partition.leader_id == -1 && partition.offline_replicas == [1]).then_some(())
+    });
+    assert_eq!(describe(&follower, "lag").as_deref(), Some("{}"));
 }
 
 /// The partitions of a topic, which the broker creates if it is missing.

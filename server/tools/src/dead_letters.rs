@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt, ops::Range, str::FromStr, time::Duration};
 
 use ottla_client::{
-    Client, IsolationLevel, OffsetSpec, TopicPartition,
+    Client, ErrorCode, IsolationLevel, OffsetSpec, Topic, TopicPartition,
     admin::{Admin, AdminError, ConfigResource, ResourceType},
     consumer::{AutoOffsetReset, Consumer, ConsumerConfig, ConsumerRecord},
     producer::Record,
@@ -170,6 +170,7 @@ impl Reader {
         allows_unverified: bool,
     ) -> Result<(DeadLetter, Record), RecoveryError> {
         let partition = TopicPartition::new(self.topic.as_str(), id.partition);
+        self.describe(&partition).await?;
         let copy = self.all.record_at(&partition, id.offset).await?;
         let found = copy.and_then(|it| Some((DeadLetter::parse(&it, &self.group)?, it)));
         let (letter, copy) = found.ok_or_else(|| {
@@ -206,7 +207,7 @@ impl Reader {
                 }
                 if !is_certain {
                     unverified(format!(
-                        "it has neither a copy nor a topic id, so offset {offset} of {source} is another record if the topic was created again"
+                        "it has no topic id, so offset {offset} of {source} is another record if the topic was created again"
                     ))?;
                 }
                 (record.key, record.value, record.headers)
@@ -221,30 +222,42 @@ impl Reader {
         &mut self,
         letter: &DeadLetter,
         copy: &ConsumerRecord,
-    ) -> Result<Original, String> {
+    ) -> Result<Original, RecoveryError> {
         let source = &letter.source;
-        let Some(record) = self.all.record_at(source, letter.offset).await? else {
-            return Ok(Original::Gone);
-        };
+        let topic = self.describe(source).await?;
         let id = copy.headers.iter().rfind(|it| it.key == TOPIC_ID_HEADER);
-        let is_same = match id.and_then(|it| it.value.as_deref()) {
-            _ if has_contents(copy) => {
-                Some((&record.key, &record.value) == (&copy.key, &copy.value))
-            }
-            Some(id) => {
-                let topic = self.admin.describe_topic(source.topic.clone()).await;
-                let topic = topic.map_err(|error| format!("{source}: {error}"))?;
-                Some(topic.id.to_string().as_bytes() == id)
-            }
-            None => None,
-        };
-        Ok(match is_same {
-            Some(false) => Original::Gone,
-            _ => Original::Found {
+        let id = id.and_then(|it| it.value.as_deref());
+        if id.is_some_and(|id| topic.id.to_string().as_bytes() != id) {
+            return Ok(Original::Gone);
+        }
+        let is_like_copy = |it: &ConsumerRecord| (&it.key, &it.value) == (&copy.key, &copy.value);
+        Ok(match self.all.record_at(source, letter.offset).await? {
+            Some(record) if !has_contents(copy) || is_like_copy(&record) => Original::Found {
                 record: record.into(),
-                is_certain: is_same.is_some(),
+                is_certain: id.is_some(),
             },
+            _ => Original::Gone,
         })
+    }
+
+    /// The partition's topic. A read would wait for a missing partition until its timeout.
+    async fn describe(&self, partition: &TopicPartition) -> Result<Topic, RecoveryError> {
+        let missing = || RecoveryError::Refused(format!("{partition} does not exist"));
+        match self.admin.describe_topic(partition.topic.clone()).await {
+            Ok(topic)
+                if topic
+                    .partitions
+                    .iter()
+                    .any(|it| it.index == partition.partition) =>
+            {
+                Ok(topic)
+            }
+            Ok(_) => Err(missing()),
+            Err(AdminError::Broker(error)) if error.code == ErrorCode::UnknownTopicOrPartition => {
+                Err(missing())
+            }
+            Err(error) => Err(format!("{partition}: {error}").into()),
+        }
     }
 }
 

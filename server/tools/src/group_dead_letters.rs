@@ -40,8 +40,8 @@ pub(crate) struct ResendArgs {
     /// The dead letters, as `ottla group dead-letters` lists them.
     #[arg(required = true, value_name = "PARTITION:OFFSET")]
     letters: Vec<LetterId>,
-    /// Also send a copy whose original is deleted, which may be of an aborted transaction, and the
-    /// record at the offset of a dead letter that has neither a copy nor a topic id.
+    /// Also send a copy whose original is deleted, which has no headers and may be of an aborted
+    /// transaction, and the record at the offset of a dead letter that has no topic id.
     #[arg(long)]
     unverified: bool,
     /// Do not ask for confirmation.

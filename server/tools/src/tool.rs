@@ -110,6 +110,11 @@ impl From<BrokerError> for Failure {
             ErrorCode::KafkaStorageError => {
                 failure.hint("`ottla doctor` checks the brokers' disks and object stores")
             }
+            ErrorCode::OffsetNotAvailable
+            | ErrorCode::NotCoordinator
+            | ErrorCode::CoordinatorNotAvailable
+            | ErrorCode::RequestTimedOut => failure
+                .hint("`ottla cluster health` shows whether the controllers and replicas are up"),
             _ => failure,
         }
     }

@@ -41,7 +41,7 @@ pub(super) struct DescribeArgs {
 struct Row<'a> {
     partition: &'a Partition,
     elr: Vec<i32>,
-    /// The online replicas outside the ISR, with the number of committed records that they lack.
+    /// The online replicas outside the ISR, with the committed records that they know they lack.
     lagging: Vec<(i32, i64)>,
     start: Option<i64>,
     end: Option<i64>,
@@ -77,6 +77,8 @@ pub(super) async fn run(
     let rows = topic.partitions.iter().map(|partition| {
         let on = |broker: i32| replicas.get(&(partition.index, broker));
         let lagging = out_of_sync(partition).filter_map(|id| Some((id, on(id)?.offset_lag)));
+        // A replica that cannot fetch does not know what it lacks, and reports 0.
+        let lagging = lagging.filter(|(_, lag)| *lag > 0 && partition.leader.is_some());
         let leader = partition.leader.filter(|_| !args.no_offsets).and_then(on);
         Row {
             partition,

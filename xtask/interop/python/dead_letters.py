@@ -47,10 +47,10 @@ def send(prefixes, count):
 
 
 def letters():
-    """The key and the headers of each dead letter, by its value."""
+    """The key and Kafka's headers of each dead letter, by its value."""
     found = {}
     for _, key, value, _, headers in read(ADDRESS, LETTERS, 2):
-        found[value.decode()] = (key.decode(), [(name, text.decode()) for name, text in headers])
+        found[value.decode()] = (key.decode(), [(name, text.decode()) for name, text in headers if name != "ottla.topic.id"])
     return found
 
 

@@ -213,13 +213,19 @@ fn batch_has_kafkas_headers_and_stays_within_its_limit() {
         (letters[1].key, letters[1].value),
         (Some(&b"k"[..]), Some(&b"v"[..]))
     );
-    let values = letters[1].headers.iter().map(|it| it.value.unwrap());
+    let values = letters[1]
+        .headers
+        .iter()
+        .take(HEADERS.len())
+        .map(|it| it.value.unwrap());
     let expected = ["orders", "2", "8", "g", "3", "Offset rejected by client."];
     assert_eq!(Vec::from_iter(values), expected.map(str::as_bytes));
-    let id = letters[0].headers.iter().nth(HEADERS.len()).unwrap();
     let topic_id = key.topic_id.to_string();
-    assert_eq!(
-        (id.key, id.value),
-        (TOPIC_ID_HEADER.as_bytes(), Some(topic_id.as_bytes()))
-    );
+    for letter in letters {
+        let id = letter.headers.iter().nth(HEADERS.len()).unwrap();
+        assert_eq!(
+            (id.key, id.value),
+            (TOPIC_ID_HEADER.as_bytes(), Some(topic_id.as_bytes()))
+        );
+    }
 }

@@ -229,7 +229,8 @@ impl SecuritySettings {
             false => Err(format!(
                 "the dynamic configuration of {} differs from the node's file, and cannot be \
                  applied. Set the value in the file, or delete it through a controller; of the \
-                 security keys, only listener.name.NAME.ssl.* are dynamic",
+                 security keys, only listener.name.NAME.ssl.* and those of added listeners are \
+                 dynamic",
                 keys.join(", ")
             )),
         }

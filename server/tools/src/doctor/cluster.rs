@@ -6,10 +6,15 @@ use ottla_client::{
     Str,
     admin::{Admin, ConfigEntry, ConfigResource, ConfigSource},
 };
-use ottla_core::share::dead_letters::AUTO_CREATE;
 use ottla_io::{Clock as _, real::RealIo};
 
-use super::{dead_letters, disks, findings::Findings, listeners::is_loopback, settings, store};
+use super::{
+    dead_letters, disks,
+    findings::Findings,
+    listeners::is_loopback,
+    settings::{self, value},
+    store,
+};
 use crate::{
     connection::Session,
     health::{self, Health, Node, State},
@@ -52,11 +57,9 @@ pub(super) async fn check(
         .filter(|node| node.unfenced && node.state != State::Down)
         .map(|node| node.id)
         .collect();
-    let mut creates_dead_letter_topics = true;
+    let mut configs = Vec::new();
     for id in &live {
-        let entries = check_settings(&admin, *id, has_peers, findings).await;
-        creates_dead_letter_topics &=
-            value(&entries, AUTO_CREATE).is_some_and(|it| it.eq_ignore_ascii_case("true"));
+        configs.push(check_settings(&admin, *id, has_peers, findings).await);
         check_disks(&admin, *id, findings).await;
     }
     store::check_brokers(&admin, &live, findings).await;
@@ -68,14 +71,14 @@ pub(super) async fn check(
     if let Err(failure) = check_topics(&admin, has_peers, findings).await {
         unchecked(&format!("the topics: {}", failure.message()), findings);
     }
-    if let Err(error) = dead_letters::check(&admin, creates_dead_letter_topics, findings).await {
+    if let Err(error) = dead_letters::check(&admin, &configs, findings).await {
         unchecked(&format!("the dead-letter topics: {error}"), findings);
     }
     Ok(())
 }
 
 fn unchecked(what: &str, findings: &mut Findings) {
-    let remedy = "use a principal with Describe and DescribeConfigs on the cluster and its topics";
+    let remedy = "start the nodes that are down, or use a principal with Describe and DescribeConfigs on the cluster and its topics";
     findings.warning("cluster", format!("not checked: {what}"), remedy);
 }
 
@@ -99,7 +102,7 @@ fn check_nodes(health: &Health, bootstrap: &str, findings: &mut Findings) {
             findings.error(
                 "listeners",
                 message,
-                format!("{advertise}, and check the firewall"),
+                format!("if it is down, start it; otherwise {advertise}, and check the firewall"),
             );
         } else if let Some(message) = node.problem() {
             let remedy =
@@ -175,11 +178,6 @@ async fn check_clock(io: &RealIo, admin: &Admin<RealIo>, findings: &mut Findings
     } else {
         findings.ok("clock", format!("{subject} agree"));
     }
-}
-
-fn value(entries: &[ConfigEntry], key: &str) -> Option<String> {
-    let entry = entries.iter().find(|entry| entry.name == key)?;
-    entry.value.as_deref().map(str::to_owned)
 }
 
 /// Returns the broker's settings, as far as they can be read.

@@ -1,6 +1,7 @@
 //! Finds risky broker settings, in a properties file or on a running broker.
 
 use ottla::config::BrokerConfig;
+use ottla_client::admin::ConfigEntry;
 use ottla_core::config::broker_key;
 
 use super::findings::Findings;
@@ -100,4 +101,9 @@ pub(super) fn check(
         ),
         _ => {}
     }
+}
+
+pub(super) fn value(entries: &[ConfigEntry], key: &str) -> Option<String> {
+    let entry = entries.iter().find(|entry| entry.name == key)?;
+    entry.value.as_deref().map(str::to_owned)
 }
