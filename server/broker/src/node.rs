@@ -319,7 +319,9 @@ impl<I: Io> RunningBroker<I> {
         let quorum = self.broker.metadata.raft.quorum();
         // A foreign controller cannot move this broker's leaderships.
         let has_controller = !quorum.is_some_and(|it| it.has_met_foreign_log());
-        if let Some(lifecycle) = self.lifecycle.as_ref().filter(|_| has_controller) {
+        let cache = &self.broker.metadata.cache;
+        let hands_over = has_controller && cache.broker_flag("controlled.shutdown.enable");
+        if let Some(lifecycle) = self.lifecycle.as_ref().filter(|_| hands_over) {
             lifecycle.shut_down(&self.broker.io).await;
             self.linger_after_resignation().await;
         }

@@ -94,6 +94,27 @@ fn last_broker_to_stop_lists_all_that_may_return() {
 }
 
 #[test]
+fn broker_hands_over_its_leaderships_unless_controlled_shutdown_is_disabled() {
+    let dir = tempfile::tempdir().unwrap();
+    let (controller, brokers) = start(
+        dir.path(),
+        &[],
+        &[&["controlled.shutdown.enable=false"], &[]],
+    );
+    create(&mut Raw::connect(brokers[0].port), "jobs", &[1, 2]);
+    for broker in brokers.into_iter().rev() {
+        assert!(broker.terminate().success());
+    }
+    let has_expired = |id| {
+        controller
+            .errors()
+            .contains(&format!("fencing the broker broker={id}"))
+    };
+    until("the end of the session", || has_expired(1).then_some(()));
+    assert!(!has_expired(2));
+}
+
+#[test]
 fn producer_finds_the_broker_that_has_ids_left_without_a_controller() {
     let dir = tempfile::tempdir().unwrap();
     let (controller, brokers) = start(dir.path(), &[], &[&[], &[]]);

@@ -46,6 +46,11 @@ impl Scenario {
         self.workload.dead_letters = self.workload.sharers > 0
             && self.cluster.release.is_none()
             && SimRandom::new(seed, "dead letters").chance(1, 2);
+        let is_bounded = self.expect.outage_max.is_some();
+        if self.is_cluster() && !is_bounded && SimRandom::new(seed, "abrupt stops").chance(1, 10) {
+            let key = "controlled.shutdown.enable".to_owned();
+            self.cluster.config.insert(key, "false".to_owned());
+        }
         let files = &mut SimRandom::new(seed, "separate files");
         self.cluster.separate_files = self.cluster.controllers > 0 && files.chance(1, 2);
         let creates_topics = self.cluster.separate_files && files.chance(1, 2);

@@ -107,7 +107,10 @@ def every_rejected_record_gets_a_dead_letter_while_brokers_are_killed():
 def command_lists_dead_letters_and_sends_one_again():
     listed = json.loads(run([OTTLA, "group", *SERVER, "dead-letters", GROUP, "--json"]))
     assert len({(it["partition"], it["offset"]) for it in listed}) == len(letters()), len(listed)
-    chosen = next(it for it in listed if it["cause"] == REJECTED)
+    # Some are Kafka's, which have no topic id.
+    oldest = [it["letter"] for it in listed[: 4 * PARTITIONS]]
+    expect("cannot be verified", run([OTTLA, "group", *SERVER, "resend", GROUP, *oldest, "--yes"], status=1))
+    chosen = next(it for it in reversed(listed) if it["cause"] == REJECTED)
     expect("nothing was changed", run([OTTLA, "group", *SERVER, "resend", GROUP, chosen["letter"]], stdin=b"", status=1))
     expect(f"sent {chosen['letter']} to {TOPIC}-{chosen['partition']}", run([OTTLA, "group", *SERVER, "resend", GROUP, chosen["letter"], "--yes"]))
     records = [(key, value, headers) for _, key, value, _, headers in read(ADDRESS, TOPIC, PARTITIONS)]

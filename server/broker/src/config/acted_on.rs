@@ -26,6 +26,7 @@ const ACTED_ON: &[&str] = &[
     "compression.zstd.level",
     "config.providers",
     "connections.max.idle.ms",
+    "controlled.shutdown.enable",
     "controller.listener.names",
     "controller.quorum.auto.join.enable",
     "controller.quorum.bootstrap.servers",
