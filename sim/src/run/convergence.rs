@@ -245,14 +245,13 @@ impl Harness {
     /// leader alone, or of a diverging tail. There was none, so no loss is excused.
     async fn elect_where_undecided(&self, admin: &Admin<SimIo>) {
         for topic in admin.list_topics().await.unwrap_or_default() {
-            let mut listed = self.scenario().topics.iter();
-            let listed = listed.find(|it| it.name == *topic.name);
-            let min_isr = listed.and_then(|it| it.config.get("min.insync.replicas"));
+            let may_commit_alone = self.scenario().acknowledged_copies(&topic.name) == 1
+                || ground_truth::with(|it| it.min_isr_requests.contains(&*topic.name))
+                    == Some(true);
             for one in topic.partitions.iter().filter(|it| it.leader.is_none()) {
                 let name = ottla_client::TopicPartition::new(topic.name.clone(), one.index);
                 let waits = ground_truth::with(|it| it.awaits_mishandled_leader(&name.to_string()));
-                if waits == Some(true)
-                    && (one.replicas.len() == 1 || min_isr.is_some_and(|it| it == "1"))
+                if waits == Some(true) && (one.replicas.len() == 1 || may_commit_alone)
                     || self.has_undecidable_tail(&name.to_string(), one)
                 {
                     // The caller's loop retries on failure.

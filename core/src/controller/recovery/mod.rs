@@ -6,6 +6,7 @@
 //! they were complete, which only makes it wait for more of them.
 
 mod choice;
+mod copies;
 #[cfg(test)]
 mod model;
 mod report;
@@ -167,11 +168,21 @@ impl Elector<'_> {
         };
         let candidates: Vec<_> = target.replicas.iter().map(candidate).collect();
         let copies = min_isr.min(target.replicas.len().saturating_sub(target.adding.len()));
+        let copies = copies.min(history.copies().unwrap_or(usize::MAX));
+        // Without a complete replica's log, only the number of copies shows that nothing is lost.
+        let is_witness = |it: &Candidate<'_>| {
+            let is_intact = matches!(it.knowledge, Knowledge::Log(log) if log.is_intact);
+            it.was_complete && (is_intact || it.knowledge == Knowledge::Silent)
+        };
+        let topic = self.cluster.image.topic_by_id(key.0);
+        let can_decide = candidates.iter().any(is_witness)
+            || topic.is_some_and(|it| self.cluster.has_recorded_min_isr(&it.name));
         let is_available = |it: &&Candidate<'_>| {
             it.is_electable || target.election == Election::Forced && is_up(it.id)
         };
         Comparison {
-            complete: choice::choose(&candidates, copies.max(1), partition.unclean_epoch),
+            complete: choice::choose(&candidates, copies.max(1), partition.unclean_epoch)
+                .filter(|_| can_decide),
             longest: choice::longest(candidates.iter().filter(is_available)),
             is_pending: candidates
                 .iter()

@@ -13,7 +13,7 @@ use super::{
 use crate::metadata::PartitionImage;
 
 /// Sets the cluster-level `min.insync.replicas`.
-fn set_min_isr(cluster: &mut Cluster, value: &str) {
+pub(super) fn set_min_isr(cluster: &mut Cluster, value: &str) {
     let change = [("min.insync.replicas", 0, Some(value))];
     let (error, message) = cluster.fixture.alter(4, "", &change);
     assert_eq!(error, 0, "{message}");

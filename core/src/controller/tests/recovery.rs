@@ -4,7 +4,7 @@ use ottla_wire::messages::ElectLeadersRequest;
 
 use super::{
     cluster::{Cluster, LAST, TIMEOUT},
-    eligible::set_elr_level,
+    eligible::{set_elr_level, set_min_isr},
     *,
 };
 use crate::metadata::PartitionImage;
@@ -114,6 +114,45 @@ fn replica_that_left_long_before_a_power_loss_only_delays_the_recovery() {
         assert_eq!(partition(&cluster).leader, -1);
         cluster.advance(TIMEOUT * 2, 0);
         assert_eq!(partition(&cluster).leader, first);
+    }
+}
+
+#[test]
+fn raised_min_isr_does_not_vouch_for_records_of_a_lost_leader() {
+    // The value while the leader is alone, whether its ISR is complete again, and the result.
+    for (min_isr, has_recovered, is_elected) in
+        [("2", false, true), ("1", false, false), ("1", true, true)]
+    {
+        for elr in [0, 1] {
+            let mut cluster = Cluster::new(min_isr);
+            set_elr_level(&mut cluster, elr);
+            let PartitionImage {
+                leader, replicas, ..
+            } = partition(&cluster);
+            let followers = Vec::from_iter(replicas.iter().copied().filter(|it| *it != leader));
+            followers.iter().for_each(|id| _ = cluster.alter(0, *id));
+            assert_eq!(*partition(&cluster).isr, [leader]);
+            set_min_isr(&mut cluster, "2");
+            if has_recovered {
+                followers
+                    .iter()
+                    .chain(&followers)
+                    .for_each(|id| _ = cluster.alter(0, *id));
+            }
+            lose_power(&mut cluster);
+            followers.iter().for_each(|id| start(&mut cluster, *id, 5));
+            cluster.fixture.step(Input::AppendFailed);
+            cluster.fixture.become_leader();
+            cluster.brokers.get_mut(&leader).unwrap().log_end = Some(0);
+            cluster.start_on(leader, false, Uuid::from_parts(9, 9));
+            cluster.advance(TIMEOUT * 4, 0);
+            let elected = partition(&cluster).leader;
+            assert_eq!(
+                followers.contains(&elected),
+                is_elected,
+                "{min_isr} {has_recovered} {elr}: {elected}"
+            );
+        }
     }
 }
 
