@@ -225,12 +225,14 @@ impl Harness {
     /// later leader may still have records that an earlier one deleted. That is not a violation.
     fn retained_from(&self, partition: &TopicPartition, start: i64, pass: ReadPass) -> i64 {
         let mut starts = self.starts();
-        let before = *starts.entry(partition.clone()).or_insert(start);
+        // Retention can also advance the start during the final read.
+        let highest = starts.entry(partition.clone()).or_insert(start);
+        *highest = start.max(*highest);
         let may_reappear = matches!(pass, ReadPass::AfterPowerLoss)
             && !self.is_single_node()
             && self.has_retention(partition.name());
         match may_reappear {
-            true => start.max(before),
+            true => *highest,
             false => start,
         }
     }
