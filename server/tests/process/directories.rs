@@ -248,15 +248,12 @@ fn unreadable_log_dir_at_startup_goes_offline_and_the_other_is_served() {
         };
         let client = Client::new(io.clone(), [&address], config).unwrap();
         let short_timeout_admin = Admin::with_client(client);
-        let ends = async |name| {
-            let latest = |partition| (TopicPartition::new(name, partition), OffsetSpec::Latest);
-            let specs = [latest(0), latest(1)].into();
-            let ends = short_timeout_admin.list_offsets(&specs, IsolationLevel::ReadUncommitted);
-            let ends = ends.await.into_values();
-            let mut ends: Vec<_> = ends.map(|end| end.ok().map(|end| end.offset)).collect();
-            ends.sort_unstable();
-            ends
+        let end = async |admin: &Admin<_>, name, partition| {
+            let specs = [(TopicPartition::new(name, partition), OffsetSpec::Latest)].into();
+            let ends = admin.list_offsets(&specs, IsolationLevel::ReadUncommitted);
+            Some(ends.await.into_values().next()?.ok()?.offset)
         };
+        let ends = async |name| [end(&admin, name, 0).await, end(&admin, name, 1).await];
         let is_here = |dir: &std::path::Path, name: &str| {
             let held = |partition| dir.join(format!("{name}-{partition}")).exists();
             [held(0), held(1)]
@@ -271,7 +268,9 @@ fn unreadable_log_dir_at_startup_goes_offline_and_the_other_is_served() {
         fs::write(two, "a broken disk").unwrap();
         let broker = start(port);
         assert!(broker.errors().contains("log directory is offline"));
-        assert_eq!(ends("old").await, [None, Some(1)]);
+        let offline = i32::from(in_one[0]);
+        assert_eq!(end(&admin, "old", 1 - offline).await, Some(1));
+        assert_eq!(end(&short_timeout_admin, "old", offline).await, None);
         let none = ErrorCode::LeaderNotAvailable as i16;
         let shown = |partition, is_here| match is_here {
             true => (partition, 0, true),
@@ -279,7 +278,6 @@ fn unreadable_log_dir_at_startup_goes_offline_and_the_other_is_served() {
         };
         let expected = [shown(0, in_one[0]), shown(1, in_one[1])];
         assert_eq!(leaders_of_old(port), expected);
-        let offline = i32::from(in_one[0]);
         assert!(fetch_error_delay(port, offline) >= Duration::from_millis(100));
         create("new").await.unwrap();
         assert_eq!(ends("new").await, [Some(0), Some(0)]);
