@@ -14,7 +14,8 @@ use crate::{
 
 impl ClusterView<'_> {
     /// The changes that record how few replicas may have a partition's committed records, when
-    /// `min.insync.replicas` of a topic, or else its default, becomes `min_isr` (`None` if unknown).
+    /// `min.insync.replicas` of a topic, or else its default, becomes `min_isr`. That is `None` if
+    /// it is unknown.
     pub(in crate::controller) fn bound_copies(
         &self,
         topic: Option<&Str>,
