@@ -12,7 +12,10 @@ def run(words, stdin=None, status=0, within=180):
     `within` so many seconds."""
     done = subprocess.run([str(word) for word in words], input=stdin, capture_output=True, timeout=within, check=False)
     out, err = done.stdout.decode(errors="replace"), done.stderr.decode(errors="replace")
-    assert status is None or done.returncode == status, f"{' '.join(map(str, words))} ended with {done.returncode}: {out[-500:]} {err[:800]} {err[800:][-800:]}"
+    if status is not None and done.returncode != status:
+        # Java names the cause at the top of a long stack trace.
+        causes = " | ".join(line[:400] for line in re.findall(r"(?m)^.*\w(?:Exception|Error): .*$", out + err)[:4])
+        raise AssertionError(f"{' '.join(map(str, words))} ended with {done.returncode}: {causes} {out[-500:]} {err[:800]} {err[800:][-800:]}")
     return out + (err if status != 0 else "")
 
 

@@ -40,6 +40,8 @@ class Yarn:
             "yarn.nodemanager.resource.cpu-vcores": "8",
             # What is left on this machine's disk is no matter of a test.
             "yarn.nodemanager.disk-health-checker.enable": "false",
+            # Even so, the node gives up its directories at its start if their disk is 90 % full.
+            "yarn.nodemanager.disk-health-checker.max-disk-utilization-per-disk-percentage": "100",
         }
         for name, main in MANAGERS.items():
             hdfs.settings(name, shared)
