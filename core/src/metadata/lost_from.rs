@@ -25,6 +25,14 @@ impl PartitionImage {
         self.is_lost(broker) && self.lost_from.contains(&(broker, directory))
     }
 
+    /// The directory of the replica on `broker`, or the one from which it is known to be lost.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_directory(&self, broker: i32) -> Option<Uuid> {
+        let lost_from = self.lost_from.iter().find(|it| it.0 == broker);
+        lost_from.map(|it| it.1).or(self.directory(broker))
+    }
+
     /// Called before `change` is applied.
     pub(super) fn track_lost_replicas(&mut self, change: &PartitionChangeRecord) {
         let Some(directories) = &change.directories else {

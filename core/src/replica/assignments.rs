@@ -127,7 +127,7 @@ pub struct Assignments {
     me: i32,
     state: State,
     /// The last assignment that the controller accepted for each replica. If the first one had no
-    /// response, its partition epoch is `i32::MIN`.
+    /// response, or is of an earlier process, its partition epoch is `i32::MIN`.
     reported: BTreeMap<PartitionKey, Assignment>,
     /// The replicas that wait for the next inspection.
     dirty: BTreeSet<TopicPartition>,
@@ -168,6 +168,8 @@ struct Assignment {
     /// The replica has all its records although it cannot lead now. It may become an eligible
     /// leader replica, and the last ISR member stays in the ISR.
     is_intact: bool,
+    /// The replica did not exist yet. The lost directory in the metadata does not show that.
+    never_created: bool,
 }
 
 /// An assignment that the controller does not have yet.
@@ -264,6 +266,7 @@ impl Assignments {
             if fault.is_some_and(Fault::is_transient) {
                 self.transient.insert(name.clone());
             }
+            self.track_creation(image, name, local);
             changes.extend(self.changed_assignment(image, name, local, out));
         }
         if !image.supports_directory_assignment() {
@@ -287,6 +290,31 @@ impl Assignments {
         };
     }
 
+    /// Remembers a replica that does not exist yet, whether this process reports it as lost or an
+    /// earlier one did. Its empty log will be no sign of another disk.
+    fn track_creation(
+        &mut self,
+        image: &MetadataImage,
+        name: &TopicPartition,
+        local: &LocalReplica,
+    ) {
+        let Some(topic_id) = image.topic_id(&name.topic) else {
+            return;
+        };
+        let key = (topic_id, name.partition);
+        if local.never_created {
+            self.reported.entry(key).or_insert(Assignment {
+                directory: Uuid::LOST_DIR,
+                partition_epoch: i32::MIN,
+                stayed_on_disk: true,
+                is_intact: true,
+                never_created: true,
+            });
+        } else if let Some(reported) = self.reported.get_mut(&key) {
+            reported.never_created &= local.hosted.is_none();
+        }
+    }
+
     /// The assignment of a replica, if it differs from the controller's view.
     fn changed_assignment(
         &self,
@@ -306,7 +334,8 @@ impl Assignments {
         out.push(Output::ConfirmDirectory(name.clone(), current));
         let replica = local.hosted.filter(|replica| replica.topic_id == topic.id);
         let fault = replica.map_or(Some(Fault::Offline), |replica| replica.fault);
-        let never_created = local.never_created;
+        let never_created = local.never_created
+            || before == Uuid::LOST_DIR && reported.is_some_and(|it| it.never_created);
         let had_records = replica.is_some_and(|replica| replica.had_records);
         let is_back = replica.is_some_and(|replica| !replica.is_new)
             && (local.directory).is_some_and(|it| partition.was_lost_from(self.me, it))
@@ -336,6 +365,7 @@ impl Assignments {
                 partition_epoch,
                 stayed_on_disk: never_created || replica.is_some() && !changed_disk,
                 is_intact,
+                never_created,
             },
             blocks_others: is_lost && (fault == Some(Fault::Fenced) || is_waited_for),
             has_leader: partition.leader().is_some(),

@@ -83,6 +83,8 @@ struct World {
     last_leader: i32,
     disk: Uuid,
     replica: HostedReplica,
+    /// While the replica is absent: whether the storage knows that it was never created.
+    absent: Option<bool>,
     request: Option<Vec<DirectoryData>>,
     elections: Vec<RecoveryElection>,
     resignations: usize,
@@ -120,6 +122,7 @@ impl World {
                 had_records: false,
                 is_new: false,
             },
+            absent: None,
             request: None,
             elections: Vec::new(),
             resignations: 0,
@@ -209,9 +212,9 @@ impl World {
                 Output::SuspendLease(_) => is_suspended = true,
                 Output::Inspect(_) => {
                     let local = LocalReplica {
-                        hosted: Some(self.replica),
-                        directory: Some(self.disk),
-                        never_created: false,
+                        hosted: self.absent.is_none().then_some(self.replica),
+                        directory: self.absent.is_none().then_some(self.disk),
+                        never_created: self.absent == Some(true),
                         is_moving: false,
                     };
                     self.step(Input::Inspected([(name(), local)].into()));
@@ -477,6 +480,57 @@ fn replica_that_was_never_assigned_is_offered_after_a_restart_only_if_it_was_int
         let reported = world.request.map(|it| it[0].id);
         assert_eq!(reported, was_intact.then_some(world.disk));
     }
+}
+
+#[test]
+fn replica_that_is_created_after_it_was_reported_as_lost_is_offered() {
+    // What the storage knows once the metadata shows the lost directory, whether the broker has
+    // restarted by then, and the result.
+    for (is_known, restarts, is_offered) in [
+        (true, false, true),
+        (false, false, true),
+        (true, true, true),
+        (false, true, false),
+    ] {
+        let mut world = World::latest();
+        world.absent = Some(true);
+        world.mark_dirty();
+        assert!(is_intact(world.request.as_ref().unwrap()));
+        world.apply(Event::Deliver);
+        world.apply(Event::PeerFails);
+        world.absent = Some(is_known);
+        if restarts {
+            world.machine = Assignments::new(ME);
+            world.unapplied.clear();
+            world.replay(&world.controller.clone().into());
+        }
+        (0..2).for_each(|_| world.apply(Event::Propagate));
+        world.mark_dirty();
+        assert!(world.request.is_none(), "{is_known} {restarts}");
+        world.absent = None;
+        (world.replica.is_empty, world.replica.is_new) = (true, true);
+        world.mark_dirty();
+        let reported = world.request.map(|it| it[0].id);
+        assert_eq!(
+            reported,
+            is_offered.then_some(world.disk),
+            "{is_known} {restarts}"
+        );
+    }
+}
+
+#[test]
+fn replica_that_vanishes_after_its_creation_is_not_intact() {
+    let mut world = World::latest();
+    world.absent = Some(true);
+    world.mark_dirty();
+    world.apply(Event::LoseRequest);
+    world.absent = None;
+    world.apply(Event::Timer);
+    world.commit(Uuid::LOST_DIR, vec![PEER]);
+    world.absent = Some(false);
+    world.apply(Event::Propagate);
+    assert!(!is_intact(world.request.as_ref().unwrap()));
 }
 
 #[test]

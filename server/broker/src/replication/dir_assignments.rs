@@ -120,11 +120,13 @@ fn inspect<I: Io>(
     let names = names.into_iter().filter(|name| !is_metadata(name));
     let replicas = names.map(|name| {
         let partition = image.partition(&name.topic, name.partition);
-        let assigned = partition.and_then(|it| it.directory(shared.metadata.cache.node_id()));
+        let me = shared.metadata.cache.node_id();
+        let assigned = partition.and_then(|it| it.directory(me));
+        let last = partition.and_then(|it| it.last_directory(me));
         let local = LocalReplica {
             hosted: storage.get(&name).map(|replica| replica.status()),
             directory: storage.directory_of(&name),
-            never_created: assigned.is_some_and(|id| storage.was_never_created(&name, id)),
+            never_created: last.is_some_and(|id| storage.was_never_created(&name, id)),
             is_moving: assigned.is_some_and(|id| storage.is_moving_from(&name, id)),
         };
         (name, local)
