@@ -339,11 +339,6 @@ impl ClusterView<'_> {
                     records.extend(self.clear_elr(&resource.name));
                 }
             }
-            if *key == MIN_ISR && before.get(*key) != value {
-                let min_isr = value.and_then(|it| it.trim().parse().ok());
-                let is_topic = resource.kind == ResourceType::Topic;
-                records.extend(self.bound_copies(is_topic.then_some(&resource.name), min_isr));
-            }
             records.push(config_record(resource, key, value));
         }
         Ok(records)

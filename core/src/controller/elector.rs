@@ -196,8 +196,7 @@ impl Elector<'_> {
             target.election = Election::Unclean;
         }
         let min_isr = self.min_isr(topic).clamp(1, target.replicas.len().max(1));
-        let compare =
-            |target: &Target<'_>| self.compare_logs((topic.id, index), target, min_isr, &may_lead);
+        let compare = |target: &Target<'_>| self.compare_logs(topic, index, target, &may_lead);
         let min_isr = self.cluster.image.elr_enabled().then_some(min_isr);
         let directory = |id| default_directory(self.cluster.image, id);
         let mut change = target.comparing_change(min_isr, &may_lead, directory, compare)?;

@@ -180,7 +180,6 @@ impl ClusterView<'_> {
             // ELR members left from when the feature was last enabled may lack records committed
             // since.
             records.extend(self.clear_elr(&Str::new()));
-            records.extend(self.bound_copies(None, None));
         }
         Ok(records)
     }

@@ -15,9 +15,7 @@ use super::PartitionImage;
 
 /// The field's tag, far from the tags that Kafka assigns. Another layout needs another tag.
 const ISR_HISTORY_TAG: u32 = 0x6f7d;
-/// The tag of a partition change that bounds [`IsrHistory::copies`], with a 32-bit integer.
-const COPIES_TAG: u32 = 0x6f7e;
-/// The id under which `departures` has that bound. No broker has it.
+/// The id under which `departures` has [`IsrHistory::copies`]. No broker has it.
 const COPIES_ID: i32 = -1;
 
 /// The earlier ISRs of one partition. The default is that of a new partition.
@@ -41,17 +39,14 @@ impl IsrHistory {
 
     /// How many replicas have had every committed record, if `min.insync.replicas` may say more:
     /// it was raised while the ISR was smaller, and the ISR has not been complete since.
-    pub(crate) fn copies(&self) -> Option<usize> {
+    pub(super) fn copies(&self) -> Option<usize> {
         self.departure(COPIES_ID)?.try_into().ok()
     }
 
-    /// The field of a partition change that sets [`Self::copies`].
-    pub(crate) fn copies_field(copies: usize) -> RawTaggedField {
-        let copies = i32::try_from(copies).unwrap_or(i32::MAX);
-        RawTaggedField {
-            tag: COPIES_TAG,
-            data: copies.to_be_bytes().to_vec().into(),
-        }
+    pub(super) fn set_copies(&mut self, copies: usize) {
+        let bound = (COPIES_ID, i32::try_from(copies).unwrap_or(i32::MAX));
+        let departures = self.departures.iter().filter(|it| it.0 != COPIES_ID);
+        self.departures = departures.copied().chain([bound]).collect();
     }
 
     /// The rejoin epoch or -1, the expansion epoch and the departures, as 32-bit integers. `None`
@@ -90,12 +85,7 @@ impl PartitionImage {
             true => Some((id, self.leader_epoch)),
             false => Some((id, self.isr_history.departure(id)?)),
         };
-        let field = change
-            .unknown_tagged_fields
-            .iter()
-            .find(|it| it.tag == COPIES_TAG);
-        let set = field.and_then(|it| Some(i32::from_be_bytes(*it.data.first_chunk()?)));
-        let copies = (set.or(self.isr_history.departure(COPIES_ID)))
+        let copies = (self.isr_history.departure(COPIES_ID))
             .filter(|_| isr.len() < replicas.len())
             .map(|it| (COPIES_ID, it.max(isr.len().try_into().unwrap_or(0))));
         let departures = replicas.iter().filter_map(departure);
@@ -153,28 +143,6 @@ mod tests {
                 after.isr_history.rejoin_epoch, expected,
                 "{before:?} {change:?}"
             );
-        }
-    }
-
-    #[test]
-    fn bound_on_copies_grows_with_the_isr_and_survives_a_snapshot() {
-        let mut partition = PartitionImage::held_by(&[1, 2, 3]);
-        let rows: [(&[i32], Option<usize>, Option<usize>); 5] = [
-            (&[1], None, None),
-            (&[1], Some(1), Some(1)),
-            (&[1, 2], None, Some(2)),
-            (&[1], None, Some(2)),
-            (&[1, 2, 3], None, None),
-        ];
-        for (isr, set, expected) in rows {
-            partition.merge(&PartitionChangeRecord {
-                isr: Some(isr.into()),
-                unknown_tagged_fields: Vec::from_iter(set.map(IsrHistory::copies_field)),
-                ..Default::default()
-            });
-            let record = partition.to_record(ottla_wire::Uuid::ZERO, 0, i16::MAX);
-            partition = PartitionImage::from_record(&record);
-            assert_eq!(partition.isr_history.copies(), expected, "{isr:?}");
         }
     }
 

@@ -10,6 +10,7 @@
 //! which is the content of a snapshot (KIP-630).
 
 mod brokers;
+mod copies;
 mod delta;
 pub mod features;
 mod image;

@@ -13,6 +13,7 @@ use ottla_wire::{Str, Uuid};
 use serde::{Deserialize, Serialize};
 
 use super::brokers::{BrokerRegistration, SupportedVersions};
+use super::copies::MIN_ISR;
 use super::delta::MetadataDelta;
 use super::features;
 use super::image::{ConfigMap, ConfigResource, MetadataImage, ResourceType};
@@ -238,7 +239,7 @@ impl MetadataImage {
         }
     }
 
-    fn topic_mut(&mut self, id: Uuid) -> Option<&mut TopicImage> {
+    pub(super) fn topic_mut(&mut self, id: Uuid) -> Option<&mut TopicImage> {
         self.topics.get_mut(self.topic_names.get(&id)?.as_str())
     }
 
@@ -383,12 +384,24 @@ impl MetadataImage {
             delta.configs.insert(ConfigResource::broker_default());
         }
         let key = String::from(record.name.as_str());
+        let min_isrs = match key == MIN_ISR {
+            true => self.min_isrs_under(&resource),
+            false => Vec::new(),
+        };
         let before = self.set_config(
             resource.clone(),
             key.clone(),
             record.value.as_ref().map(|v| String::from(v.as_str())),
         );
-        Ok(Undo::step(UndoStep::Config(resource, key, before)))
+        let config = UndoStep::Config(resource, key, before);
+        let bounded = min_isrs.into_iter();
+        let bounded = bounded.filter_map(|(id, before)| self.bound_copies(id, before));
+        let mut steps = Vec::from_iter(bounded.map(|(id, it)| UndoStep::Partitions(id, it)));
+        if steps.is_empty() {
+            return Ok(Undo::step(config));
+        }
+        steps.push(config);
+        Ok(Undo::step(UndoStep::ManyTopics(steps)))
     }
 
     /// Sets or removes one value, and returns the old one. Drops a resource that has no values

@@ -8,6 +8,7 @@ use ottla_wire::metadata::{
 };
 use ottla_wire::{Str, Uuid};
 
+use super::copies::MIN_ISR;
 use super::features;
 use super::image::MetadataImage;
 use super::topics::PartitionImage;
@@ -46,7 +47,8 @@ pub fn record_version(record: &MetadataRecord, metadata_version: i16) -> i16 {
 
 impl MetadataImage {
     /// The records that reproduce this image, in the order of Kafka's snapshots, with
-    /// `metadata.version` first.
+    /// `metadata.version` first. Only `min.insync.replicas` comes earlier, before the topics: after
+    /// them, it would be replayed as a value that was raised.
     #[must_use]
     pub fn to_records(&self) -> Vec<MetadataRecord> {
         let mut records = Vec::new();
@@ -55,8 +57,9 @@ impl MetadataImage {
         if self.supports_controller_registration() {
             records.extend(self.controllers.values().map(|c| c.clone().into()));
         }
+        self.config_records(&mut records, |key| key == MIN_ISR);
         self.topic_records(&mut records);
-        self.config_records(&mut records);
+        self.config_records(&mut records, |key| key != MIN_ISR);
         if let Some((broker_id, broker_epoch, next_producer_id)) = self.next_producer_id {
             let record = ProducerIdsRecord {
                 broker_id,
@@ -102,9 +105,9 @@ impl MetadataImage {
         }
     }
 
-    fn config_records(&self, records: &mut Vec<MetadataRecord>) {
+    fn config_records(&self, records: &mut Vec<MetadataRecord>, is_wanted: fn(&str) -> bool) {
         for (resource, configs) in &self.configs {
-            for (key, value) in configs {
+            for (key, value) in configs.iter().filter(|it| is_wanted(it.0)) {
                 let record = ConfigRecord {
                     resource_type: resource.kind as i8,
                     resource_name: resource.name.clone(),

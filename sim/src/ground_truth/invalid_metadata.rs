@@ -16,7 +16,12 @@ pub(super) fn broken_rule(
 ) -> Option<&'static str> {
     let (isr, elr) = (&now.isr, &now.eligible_leader_replicas);
     let is_fenced = |id: i32| image.broker(id).is_none_or(|broker| broker.fenced);
-    let before = before.filter(|before| *before != now);
+    // The history is derived, also from a change of the configuration.
+    let with_history = |before: &PartitionImage| PartitionImage {
+        isr_history: now.isr_history.clone(),
+        ..before.clone()
+    };
+    let before = before.filter(|before| *before != now && with_history(before) != *now);
     let rules = [
         (
             now.leader().is_some_and(|id| !isr.contains(&id)),

@@ -9,7 +9,7 @@
 //! | one is about to report, or has just gone | no leader yet |
 //! | one has been away for long, and not all complete ones, at least two, have reported | no leader |
 //! | one has a disk error, and fewer than two complete ones have reported | no leader yet |
-//! | no complete one has reported, and as many as `min.insync.replicas` have no usable log | no leader |
+//! | no complete one has reported, and as many have no usable log as had each committed record | no leader |
 //! | one has a record since the last unclean election | logs that end before it are ignored |
 //! | one has a record of the last leader's epoch | logs that end before that epoch are passed over |
 //! | one has a record since the ISR last grew from its leader alone | earlier records that differ from its own are uncommitted |

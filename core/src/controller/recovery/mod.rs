@@ -6,7 +6,6 @@
 //! they were complete, which only makes it wait for more of them.
 
 mod choice;
-mod copies;
 #[cfg(test)]
 mod model;
 mod report;
@@ -28,7 +27,7 @@ use super::{
     leadership::{Comparison, Election, Target},
 };
 use crate::{
-    metadata::{MetadataImage, PartitionImage},
+    metadata::{MetadataImage, PartitionImage, TopicImage},
     time::Instant,
 };
 
@@ -135,12 +134,12 @@ impl Elector<'_> {
     /// Compares the logs of a partition for which `target` has no complete and active replica.
     pub(super) fn compare_logs(
         &self,
-        key: (Uuid, i32),
+        topic: &TopicImage,
+        index: i32,
         target: &Target<'_>,
-        min_isr: usize,
         is_up: &dyn Fn(i32) -> bool,
     ) -> Comparison {
-        let partition = target.partition;
+        let (key, partition) = ((topic.id, index), target.partition);
         let complete = self.recovery.complete.get(&key);
         let history = &partition.isr_history;
         let candidate = |&id: &i32| {
@@ -167,22 +166,13 @@ impl Elector<'_> {
             }
         };
         let candidates: Vec<_> = target.replicas.iter().map(candidate).collect();
-        let copies = min_isr.min(target.replicas.len().saturating_sub(target.adding.len()));
-        let copies = copies.min(history.copies().unwrap_or(usize::MAX));
-        // Without a complete replica's log, only the number of copies shows that nothing is lost.
-        let is_witness = |it: &Candidate<'_>| {
-            let is_intact = matches!(it.knowledge, Knowledge::Log(log) if log.is_intact);
-            it.was_complete && (is_intact || it.knowledge == Knowledge::Silent)
-        };
-        let topic = self.cluster.image.topic_by_id(key.0);
-        let can_decide = candidates.iter().any(is_witness)
-            || topic.is_some_and(|it| self.cluster.has_recorded_min_isr(&it.name));
+        let copies = self.cluster.image.committed_copies(&topic.name, partition);
+        let copies = copies.min(target.replicas.len().saturating_sub(target.adding.len()));
         let is_available = |it: &&Candidate<'_>| {
             it.is_electable || target.election == Election::Forced && is_up(it.id)
         };
         Comparison {
-            complete: choice::choose(&candidates, copies.max(1), partition.unclean_epoch)
-                .filter(|_| can_decide),
+            complete: choice::choose(&candidates, copies.max(1), partition.unclean_epoch),
             longest: choice::longest(candidates.iter().filter(is_available)),
             is_pending: candidates
                 .iter()
