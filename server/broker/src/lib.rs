@@ -17,6 +17,7 @@
 //!
 //! The state machines and their safety rules are in `ottla-core`.
 
+mod bind;
 pub mod broker;
 mod broker_lifecycle;
 mod buggify;

@@ -6,7 +6,7 @@ use std::{
     collections::BTreeMap,
     future::poll_fn,
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
     sync::{
         Arc, Mutex, OnceLock,
         atomic::{AtomicU64, Ordering},
@@ -32,6 +32,7 @@ use super::{
     memory::RequestMemory,
 };
 use crate::{
+    bind::{ListenerOf, bind},
     broker::{Broker, StartError},
     context::{ClientState, ConnectionInfo},
     security::ListenerSecurity,
@@ -49,7 +50,6 @@ const CREATION_BURST: Duration = Duration::from_secs(1);
 /// The minimum interval between a listener's warnings about failed accepts.
 const ACCEPT_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-type ListenerOf<I> = <<I as Io>::Net as Net>::Listener;
 type StreamOf<I> = <<I as Io>::Net as Net>::Stream;
 
 /// The progress of a shutdown.
@@ -176,56 +176,6 @@ impl Network {
             let _ = broker.io.timeout(grace, self.tasks_ended.recv()).await;
         }
     }
-}
-
-async fn bind<I: Io>(
-    io: &I,
-    settings: &ListenerSettings,
-) -> Result<(ListenerOf<I>, SocketAddr), StartError> {
-    let resolve_failed = |source| StartError::Resolve {
-        listener: Arc::clone(&settings.name),
-        host: settings.host.clone(),
-        source,
-    };
-    let listen_failed = |address, source| StartError::Listen {
-        listener: Arc::clone(&settings.name),
-        address,
-        source,
-    };
-    let address = if settings.host.is_empty() {
-        // On Linux this accepts IPv4 connections as well.
-        let any = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), settings.port);
-        match io.net().listen(any).await {
-            Ok(listener) => {
-                let bound = listener.local_addr();
-                return Ok((
-                    listener,
-                    bound.map_err(|source| listen_failed(any, source))?,
-                ));
-            }
-            Err(source)
-                if matches!(
-                    source.kind(),
-                    io::ErrorKind::AddrInUse | io::ErrorKind::PermissionDenied
-                ) =>
-            {
-                return Err(listen_failed(any, source));
-            }
-            // A system without IPv6.
-            Err(_) => SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), settings.port),
-        }
-    } else {
-        let found = io.net().resolve(&settings.host, settings.port).await;
-        let found = found.map_err(resolve_failed)?;
-        // Prefer IPv4 for a name such as localhost, as Java does.
-        let v4 = found.iter().find(|address| address.is_ipv4());
-        *v4.or(found.first())
-            .ok_or_else(|| resolve_failed(io::ErrorKind::NotFound.into()))?
-    };
-    let failed = |source| listen_failed(address, source);
-    let listener = io.net().listen(address).await.map_err(failed)?;
-    let bound = listener.local_addr().map_err(failed)?;
-    Ok((listener, bound))
 }
 
 /// Waits until the broker is unfenced, also in its own metadata. librdkafka may never connect

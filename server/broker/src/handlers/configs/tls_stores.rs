@@ -11,7 +11,7 @@ use ottla_core::{
 use ottla_io::Io;
 use ottla_wire::Str;
 
-use crate::{broker::Broker, config::is_about_security, security::AddedListener};
+use crate::{bind, broker::Broker, config::is_about_security, security::AddedListener};
 
 /// Whether a broker resource is this node's.
 pub(super) fn applies_to<I: Io>(broker: &Broker<I>, name: &str) -> bool {
@@ -60,15 +60,17 @@ async fn check_entries<I: Io>(
     let before = AddedListener::all(settings, &broker.metadata.own_configs());
     let listeners =
         |all: &[AddedListener]| Vec::from_iter(all.iter().map(|it| it.listener.clone()));
-    check_protocols_kept(
-        &listeners(&before.unwrap_or_default().0),
-        &listeners(&added),
-    )
-    .map_err(|it| it.to_string())?;
+    let before = listeners(&before.unwrap_or_default().0);
+    check_protocols_kept(&before, &listeners(&added)).map_err(|it| it.to_string())?;
     let mut with_added = security.clone();
     for it in &added {
         if changes_list || keys.iter().any(|key| is_about_security(key)) {
             it.secure(io).await?;
+        }
+        if before.iter().all(|open| open.port != it.listener.port) {
+            bind::check(io, it.net())
+                .await
+                .map_err(|it| it.to_string())?;
         }
         with_added
             .protocols
