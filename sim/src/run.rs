@@ -221,7 +221,7 @@ fn run_on_this_thread(
     let recorder = ManuallyDrop::new(recorder);
     let panicked = finished.err().map(|panic| panic_text(&*panic));
     let injected = recorder.lock().injected_faults().clone();
-    let has_failed = |work: &&WorkloadEvent| matches!(work, WorkloadEvent::GaveUp { .. });
+    let has_failed = |work: &&WorkloadEvent| matches!(work, WorkloadEvent::GaveUp { record, .. } if !liveness::is_probe(record.producer));
     let failed = recorder.lock().work().filter(has_failed).count();
     let mut outcome = Outcome {
         transitions,

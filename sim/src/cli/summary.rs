@@ -52,6 +52,7 @@ impl Summary {
         let recording = outcome.recording.iter();
         let timed: Vec<_> = recording.flat_map(Recording::timed_work).collect();
         let mut summary = Self::new(&timed, &outcome.violations, audit.comparisons.clone());
+        summary.failed = audit.failed;
         summary.effects = audit.describe_effects();
         summary.warnings = warnings;
         if !timed.is_empty() {

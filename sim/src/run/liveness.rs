@@ -26,6 +26,11 @@ use crate::{
 const FETCH_PROBE_PRODUCER: u32 = 800_000;
 const CONFIG_PROBE_PRODUCER: u32 = 800_001;
 
+/// Whether the producer is one of the probes, and no client of the scenario.
+pub(super) fn is_probe(producer: u32) -> bool {
+    [FETCH_PROBE_PRODUCER, CONFIG_PROBE_PRODUCER].contains(&producer)
+}
+
 /// The maximum wait time of the probe's fetch request.
 const FETCH_MAX_WAIT: Duration = Duration::from_secs(5);
 /// How long after the record's acknowledgement the fetch may complete.
