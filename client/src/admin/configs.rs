@@ -6,7 +6,7 @@ use ottla_io::Io;
 use ottla_wire::{
     Str,
     messages::{
-        DescribeConfigsRequest, IncrementalAlterConfigsRequest,
+        DescribeConfigsRequest, IncrementalAlterConfigsRequest, ListConfigResourcesRequest,
         describe_configs_request::DescribeConfigsResource,
         describe_configs_response::DescribeConfigsResourceResult,
         incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig},
@@ -195,6 +195,21 @@ impl<I: Io> Admin<I> {
         let result = response.results.first().ok_or_else(missing)?;
         BrokerError::check(result.error_code, result.error_message.as_deref())?;
         Ok(result.configs.iter().map(ConfigEntry::from).collect())
+    }
+
+    /// Returns the groups that have a configuration, whether or not they have ever had a member.
+    /// Brokers before Kafka 4.1 list none.
+    pub async fn list_configured_groups(&self) -> Result<Vec<Str>, AdminError> {
+        let group = ResourceType::Group.code();
+        let build = |version| ListConfigResourcesRequest {
+            resource_types: (version > 0).then_some(group).into_iter().collect(),
+            ..Default::default()
+        };
+        let response = self.call_any_broker(build).await?.1;
+        BrokerError::check(response.error_code, None)?;
+        let resources = response.config_resources.into_iter();
+        let groups = resources.filter(|it| it.resource_type == group);
+        Ok(groups.map(|it| it.resource_name).collect())
     }
 
     /// Alters the given keys of a resource's configuration. Other keys are unchanged.

@@ -26,8 +26,10 @@ use rand::{RngExt, SeedableRng};
 
 use crate::{
     broker::{Process, binary, errors_of, free_port},
+    dead_letters::ottla,
     kills::{Load, Rng, TOPIC, kills_and_seed},
     raw::Raw,
+    separate_roles::until,
 };
 
 pub(crate) const NODES: usize = 3;
@@ -96,6 +98,32 @@ fn last_broker_lists_itself_until_it_has_stopped() {
         response = client.try_call(12, &request);
     }
     assert!(stopping.join().unwrap().success());
+}
+
+#[test]
+fn node_without_a_quorum_shows_its_roles_and_serves_a_given_offset() {
+    let dir = tempfile::tempdir().unwrap();
+    let all = [Ports::free(), Ports::free()];
+    let [node, other] = std::thread::scope(|scope| {
+        let (dir, all) = (dir.path(), &all);
+        let started = [0, 1].map(|index| scope.spawn(move || start(dir, all, index)));
+        started.map(|it| it.join().unwrap())
+    });
+    [&node, &other].into_iter().for_each(wait_until_unfenced);
+    crate::share_leader::create(&mut Raw::connect(node.port), "jobs", &[1, 2]);
+    ottla(&node, "produce jobs", "a\nb\n").unwrap();
+    other.kill();
+    let health = ["cluster", "health", "--json", "-b", &node.address()];
+    let health = until("the loss of the quorum", || {
+        let output = Command::new(binary()).args(health).output();
+        let health: serde_json::Value = serde_json::from_slice(&output.unwrap().stdout).ok()?;
+        health["quorum"].is_null().then_some(health)
+    });
+    assert_eq!(
+        health["nodes"][0]["roles"],
+        serde_json::json!(["broker", "controller"])
+    );
+    assert_eq!(ottla(&node, "consume jobs -o 1 -n 1", "").unwrap(), "b\n");
 }
 
 #[test]

@@ -120,6 +120,9 @@ fn rejected_record_waits_across_a_kill_until_its_topic_is_usable_and_can_be_sent
     );
     let enable = "config set --topic dlq.jobs errors.deadletterqueue.group.enable=true";
     assert!(doctor(&broker).contains("does not accept dead letters"));
+    let list = ["group", "dead-letters", "workers", "-b", &broker.address()];
+    let listed = Command::new(binary()).args(list).output().unwrap();
+    assert!(String::from_utf8_lossy(&listed.stderr).contains("does not accept dead letters"));
     ottla(&broker, enable, "").unwrap();
     assert!(!doctor(&broker).contains("dead-letter"));
     let listed = until("the dead letters", || {
@@ -265,4 +268,13 @@ fn equal_record_of_a_recreated_topic_is_not_taken_for_the_original() {
         run(&format!("config set {change}"), "");
         assert!(doctor(&broker).contains(problem), "{change}");
     }
+}
+
+#[test]
+fn doctor_checks_the_topic_of_a_group_that_never_had_a_member() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Process::start(&dir.path().join("data"), free_port(), &KEYS);
+    let set = "config set --group idle errors.deadletterqueue.topic.name=dlq.idle";
+    ottla(&broker, set, "").unwrap();
+    assert!(doctor(&broker).contains("dlq.idle of group idle does not exist"));
 }

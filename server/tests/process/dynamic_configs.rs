@@ -15,6 +15,7 @@ use ottla_wire::messages::{
 
 use crate::{
     broker::{Process, binary, failed_start, free_port},
+    dead_letters::doctor,
     dev::eventually,
     raw::{Raw, frame},
 };
@@ -202,6 +203,13 @@ fn listener_is_added_secured_and_removed_at_run_time() {
         INVALID_REQUEST,
         "it has no key store"
     );
+    let other = std::net::TcpListener::bind(("127.0.0.1", extra)).unwrap();
+    assert_eq!(
+        set(&both, "PLAINTEXT", &[]),
+        INVALID_REQUEST,
+        "it is in use"
+    );
+    drop(other);
     assert_eq!(answers(), None);
     assert_eq!(set(&both, "PLAINTEXT", &[]), 0);
     eventually("the listener opens", || answers() == Some(true));
@@ -219,6 +227,12 @@ fn listener_is_added_secured_and_removed_at_run_time() {
     eventually("the listener requires a login", || answers() == Some(false));
 
     assert!(!broker.errors().contains("has no effect"));
+    assert!(!doctor(&broker).contains("names no listener"));
+    let misspelt = [("listener.name.y.max.connections", Some("5"))];
+    assert_eq!(set(&both, "SASL_PLAINTEXT", &misspelt), 0);
+    eventually("the doctor finds the misspelt prefix", || {
+        doctor(&broker).contains("listener.name.y.max.connections of broker 1 names no listener")
+    });
 
     // The file's listener moves, so the stored list is outdated.
     drop(broker);

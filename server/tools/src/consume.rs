@@ -14,7 +14,7 @@ use ottla_client::{
     IsolationLevel, Topic, TopicPartition,
     consumer::{Consumer, ConsumerConfig, ConsumerError, ConsumerRecord},
 };
-use ottla_io::{Clock as _, real::RealIo};
+use ottla_io::real::RealIo;
 
 use super::{
     connection::Cluster,
@@ -154,7 +154,7 @@ pub(crate) fn run(args: ConsumeArgs) -> ExitCode {
             consumer.assign(args.partitions(&topic)?);
         }
         let seek_and_read = async {
-            let ends = args.range.seek(&mut consumer, io.now().wall.0).await?;
+            let ends = args.range.seek(&io, &mut consumer).await?;
             read(&mut consumer, args.max_messages, ends, format.as_ref()).await
         };
         let read = tokio::select! {

@@ -11,7 +11,7 @@ use ottla_client::{
     OffsetSpec, TopicPartition,
     consumer::{AutoOffsetReset, Consumer, ConsumerError, ConsumerRecord},
 };
-use ottla_io::real::RealIo;
+use ottla_io::{Clock as _, real::RealIo};
 
 use super::{
     tool::{self, Failure},
@@ -24,6 +24,10 @@ const LAST_MAX: i64 = 1_000_000;
 /// A poll that skips only transaction markers returns at its timeout. This bounds the delay before
 /// the command notices that it has reached the end.
 const BOUNDED_POLL_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// A leader that cannot reach the controllers may serve records, but no end offset. After this
+/// time, the first fetch checks a given offset instead.
+const RANGE_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An offset for each partition.
 pub(super) type Offsets = BTreeMap<TopicPartition, i64>;
@@ -116,14 +120,25 @@ impl RangeArgs {
     /// Positions the assigned partitions. Returns the offsets to stop at, if the command stops.
     pub(super) async fn seek(
         &self,
+        io: &RealIo,
         consumer: &mut Consumer<RealIo>,
-        now: i64,
     ) -> Result<Option<Offsets>, Failure> {
+        let now = io.now().wall.0;
         let stops = self.exit || self.until.is_some() || (self.last.is_some() && !self.follow);
         if !stops && matches!(self.start(), Start::Earliest | Start::Latest) {
             return Ok(None);
         }
-        let latest = offsets(consumer, OffsetSpec::Latest).await?;
+        let latest = offsets(consumer, OffsetSpec::Latest);
+        let latest = match self.start() {
+            Start::At(offset) if !stops => match io.timeout(RANGE_CHECK_TIMEOUT, latest).await {
+                Some(latest) => latest?,
+                None => {
+                    let starts = consumer.assignment().into_iter().map(|it| (it, offset));
+                    return restart(consumer, &starts.collect()).map(|()| None);
+                }
+            },
+            _ => latest.await?,
+        };
         let ends = match self.until {
             Some(time) => offsets_at(consumer, time.millis(now), &latest).await?,
             None => latest.clone(),

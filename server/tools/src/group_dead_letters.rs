@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use ottla_client::{
     ClientConfig,
-    admin::Admin,
+    admin::{Admin, ConfigResource},
     producer::{Producer, ProducerConfig},
 };
 use ottla_core::{
@@ -18,6 +18,7 @@ use serde_json::json;
 use super::{
     connection::Session,
     dead_letters::{self, DeadLetter, LetterId, Reader, RecoveryError},
+    doctor,
     tool::{self, Failure},
 };
 
@@ -64,6 +65,13 @@ async fn open(
     }
     let described = admin.describe_topic(topic.as_str()).await;
     let described = described.map_err(|error| tool::named(&format!("topic {topic}"), error))?;
+    // Reading dead letters does not need the right to describe the topic's configuration.
+    let resource = ConfigResource::topic(topic.as_str());
+    if let Ok(entries) = admin.describe_configs(&resource, None).await
+        && let Some(problem) = doctor::dead_letters::problem(&[], &topic, Some(&entries))
+    {
+        tool::warn(&format!("the dead-letter topic {topic} {problem}"));
+    }
     let client = session.client(ClientConfig {
         allow_auto_create_topics: false,
         ..ClientConfig::default()

@@ -10,7 +10,9 @@ use std::{
 use futures_util::{StreamExt as _, stream};
 use ottla_client::{
     Broker, ClientConfig, ErrorCode, RequestError, Str, Topic, TopicPartition,
-    admin::{Admin, AdminError, ControllerListener, QuorumDescription, QuorumReplica},
+    admin::{
+        Admin, AdminError, ConfigResource, ControllerListener, QuorumDescription, QuorumReplica,
+    },
 };
 use ottla_core::partition::LossAlert;
 use ottla_io::{Clock as _, real::RealIo};
@@ -351,7 +353,38 @@ impl Survey {
             Some(Err(error)) if is_denied_or_unsupported(&error) => {
                 self.quorum_unchecked = Some(format!("the metadata quorum: {error}"));
             }
-            _ => self.quorum_problem = Some("the metadata quorum has no leader".to_owned()),
+            _ => {
+                self.quorum_problem = Some("the metadata quorum has no leader".to_owned());
+                self.add_configured_roles(io, admin).await;
+            }
+        }
+    }
+
+    /// Without a quorum leader, only a broker's configuration shows that it is a controller too.
+    async fn add_configured_roles(&mut self, io: &RealIo, admin: &Admin<RealIo>) {
+        let ask = |id: i32| async move {
+            // `process.roles` may be unset, but only a controller binds a controller listener.
+            let keys = ["listeners".into(), "controller.listener.names".into()];
+            let resource = ConfigResource::broker(id);
+            let entries = step(io, admin.describe_configs(&resource, Some(&keys))).await;
+            let entries = entries.ok()?;
+            let [bound, own] = keys.map(|key| {
+                let entry = entries.iter().find(|it| it.name == key);
+                let list = entry.and_then(|it| it.value.as_deref()).unwrap_or_default();
+                let names = list.split(',').filter_map(|it| it.split(':').next());
+                BTreeSet::from_iter(names.map(|it| it.trim().to_uppercase()))
+            });
+            bound
+                .intersection(&own)
+                .any(|it| !it.is_empty())
+                .then_some(id)
+        };
+        let up = self.nodes.values().filter(|node| node.state != State::Down);
+        let requests: Vec<_> = up.map(|node| ask(node.id)).collect();
+        let ids: Vec<_> = stream::iter(requests).buffered(PROBES_MAX).collect().await;
+        for node in self.nodes.values_mut() {
+            node.roles
+                .extend(ids.contains(&Some(node.id)).then_some(Role::Controller));
         }
     }
 

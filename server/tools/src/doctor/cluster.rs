@@ -211,7 +211,27 @@ async fn check_settings(
         let remedy = "finish draining them, or remove them from cordoned.log.dirs";
         findings.warning("settings", message, remedy);
     }
+    check_listener_prefixes(id, &entries, findings);
     entries
+}
+
+/// As in Kafka, a broker accepts a key for any listener, because that may be added later.
+fn check_listener_prefixes(id: i32, entries: &[ConfigEntry], findings: &mut Findings) {
+    let keys = ["listeners", "controller.listener.names"];
+    let lists = keys.map(|key| value(entries, key).unwrap_or_default());
+    let listeners = lists.iter().flat_map(|list| list.split(','));
+    let names = listeners.filter_map(|it| it.trim().split("://").next());
+    let prefixes = Vec::from_iter(names.map(|it| format!("listener.name.{}.", it.to_lowercase())));
+    for entry in entries {
+        if entry.source == ConfigSource::DynamicBroker
+            && entry.name.starts_with("listener.name.")
+            && !prefixes.iter().any(|it| entry.name.starts_with(it))
+        {
+            let message = format!("{} of broker {id} names no listener", entry.name);
+            let remedy = "delete it, and set it with the listener's name in lower case";
+            findings.warning("settings", message, remedy);
+        }
+    }
 }
 
 async fn check_disks(admin: &Admin<RealIo>, id: i32, findings: &mut Findings) {

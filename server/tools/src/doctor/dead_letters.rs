@@ -22,12 +22,10 @@ pub(super) async fn check(
     if admin.feature_level(SHARE_VERSION).await? < DEAD_LETTER_SHARE_VERSION_MIN {
         return Ok(());
     }
-    let (groups, topics) = (admin.list_groups().await?, admin.list_topics().await?);
-    for group in groups
-        .iter()
-        .filter(|it| it.group_type.eq_ignore_ascii_case("share"))
-    {
-        let Some(topic) = topic_of(admin, &group.group_id).await? else {
+    let groups = admin.list_configured_groups().await?;
+    let topics = admin.list_topics().await?;
+    for group in &groups {
+        let Some(topic) = topic_of(admin, group).await? else {
             continue;
         };
         let resource = ConfigResource::topic(topic.as_str());
@@ -39,10 +37,7 @@ pub(super) async fn check(
             .iter()
             .filter_map(|it| problem(it, &topic, entries.as_deref()));
         if let Some(problem) = problems.next() {
-            let message = format!(
-                "the dead-letter topic {topic} of group {} {problem}",
-                group.group_id
-            );
+            let message = format!("the dead-letter topic {topic} of group {group} {problem}");
             let remedy = format!(
                 "correct that or delete the group's {TOPIC_NAME}; delivery stops after a rejected record"
             );
@@ -53,7 +48,11 @@ pub(super) async fn check(
 }
 
 /// Why a broker cannot write to the topic. `topic` is `None` if that does not exist.
-fn problem(broker: &[ConfigEntry], name: &str, topic: Option<&[ConfigEntry]>) -> Option<String> {
+pub(crate) fn problem(
+    broker: &[ConfigEntry],
+    name: &str,
+    topic: Option<&[ConfigEntry]>,
+) -> Option<String> {
     let is_true =
         |entries, key| value(entries, key).is_some_and(|it| it.eq_ignore_ascii_case("true"));
     if let Some(prefix) = value(broker, NAME_PREFIX).filter(|it| !name.starts_with(it)) {

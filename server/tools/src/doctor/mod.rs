@@ -2,7 +2,7 @@
 //! each problem.
 
 mod cluster;
-mod dead_letters;
+pub(crate) mod dead_letters;
 mod disks;
 mod findings;
 mod host;
