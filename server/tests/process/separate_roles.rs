@@ -77,6 +77,23 @@ fn first_response_of_a_new_broker_lists_that_broker() {
 }
 
 #[test]
+fn broker_has_the_change_when_it_responds_to_a_forwarded_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_controller, brokers) = start(dir.path(), &[], &[&[]]);
+    let mut client = Raw::connect(brokers[0].port);
+    let all = MetadataRequest {
+        topics: None,
+        ..Default::default()
+    };
+    for count in 1..=40 {
+        let start = Instant::now();
+        create(&mut client, &format!("jobs{count}"), &[1]);
+        let may_have_given_up = start.elapsed() >= Duration::from_millis(250);
+        assert!(client.call(12, &all).topics.len() == count || may_have_given_up);
+    }
+}
+
+#[test]
 fn last_broker_to_stop_lists_all_that_may_return() {
     let dir = tempfile::tempdir().unwrap();
     let (controller, mut brokers) = start(dir.path(), &[], &[&[], &[]]);

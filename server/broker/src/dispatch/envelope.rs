@@ -10,7 +10,7 @@ use ottla_wire::{
 };
 
 use super::{RequestOutcome, table};
-use crate::{broker::Broker, context::RequestContext};
+use crate::{broker::Broker, context::RequestContext, quorum::applied_offset_field};
 
 /// Bytes of a frame's length prefix.
 const LEN_SIZE: usize = 4;
@@ -26,6 +26,9 @@ pub async fn handle<I: Io>(
     match unwrap(broker, context, request).await {
         Ok(response) => EnvelopeResponse {
             response_data: Some(response),
+            unknown_tagged_fields: vec![applied_offset_field(
+                broker.metadata.cache.applied_offset(),
+            )],
             ..Default::default()
         },
         Err(code) => EnvelopeResponse {

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use ottla_io::Io;
 use ottla_wire::{
     ErrorCode,
@@ -17,6 +18,9 @@ use super::limited::{Limited, Rejection};
 use crate::{
     broker::Broker, context::RequestContext, metadata::FORWARD_TIMEOUT, quorum::is_not_controller,
 };
+
+/// How long a response waits until this broker has the request's effect.
+const APPLY_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Forwards the request if another node is the active controller, and `timeout` is set.
 pub(super) async fn forward<I: Io, Q: Limited + Clone + Sync>(
@@ -71,8 +75,26 @@ async fn send<I: Io, Q: Limited + Clone + Sync>(
             let error = (error.code, error.message.into());
             Q::reject(&mut Rejection::of_decoded(context, request.clone(), error))
         }
-        outcome => outcome.ok(),
+        Err(_) => None,
+        Ok(forwarded) => {
+            if let Some(offset) = forwarded.applied_offset {
+                wait_until_applied(broker, offset).await;
+            }
+            Some(forwarded.response)
+        }
     }
+}
+
+/// Lets the client's next request to this broker see the change, unless the broker lags.
+#[inline(never)]
+fn wait_until_applied<I: Io>(broker: &Broker<I>, offset: i64) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        let cache = &broker.metadata.cache;
+        let mut images = cache.watch_image();
+        let applied = images.wait_for(|()| cache.applied_offset() >= offset);
+        let applied = async { drop(applied.await) };
+        broker.io.timeout(APPLY_TIMEOUT, applied).await;
+    })
 }
 
 pub(super) fn always<I: Io, Q>(_: &Broker<I>, _: &RequestContext, _: &Q) -> Option<Duration> {

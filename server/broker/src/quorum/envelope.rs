@@ -11,7 +11,7 @@ use ottla_client::Peer;
 use ottla_core::{controller::RequestError, time::Instant};
 use ottla_io::Io;
 use ottla_wire::{
-    ApiRequest, ApiResponse, Decoder, Encoder, ErrorCode, Message as _,
+    ApiRequest, ApiResponse, Decoder, Encoder, ErrorCode, Message as _, RawTaggedField,
     messages::{EnvelopeRequest, RequestHeader, ResponseHeader},
 };
 
@@ -27,6 +27,24 @@ const TIMED_OUT: RequestError = RequestError {
     code: ErrorCode::RequestTimedOut,
     message: "No controller responded in time. The request may have taken effect.",
 };
+
+/// The tag of [`applied_offset_field`], far from the tags that Kafka assigns.
+const APPLIED_OFFSET_TAG: u32 = 0x6f7f;
+
+/// The field of an Envelope response that names the metadata offset with the request's effect.
+pub(crate) fn applied_offset_field(offset: i64) -> RawTaggedField {
+    RawTaggedField {
+        tag: APPLIED_OFFSET_TAG,
+        data: Bytes::copy_from_slice(&offset.to_be_bytes()),
+    }
+}
+
+/// The controller's response to a forwarded request.
+pub(crate) struct Forwarded<R> {
+    pub(crate) response: R,
+    /// See [`applied_offset_field`]. Kafka's controllers do not send it.
+    pub(crate) applied_offset: Option<i64>,
+}
 
 /// Whether a controller was deposed before it could complete the request.
 pub(crate) fn is_not_controller(response: &impl ApiResponse) -> bool {
@@ -53,13 +71,13 @@ impl<I: Io> Quorum<I> {
         version_max: i16,
         timeout: Duration,
         request: &Q,
-    ) -> Result<Q::Response, RequestError> {
+    ) -> Result<Forwarded<Q::Response>, RequestError> {
         let deadline = self.io().now().monotonic.after(timeout);
         while !self.is_stopped() {
             let attempt = pin!(self.exchange(context, version_max, timeout, request));
             match select(attempt, self.attempt_expired(deadline)).await {
-                Either::Left((Ok(response), _)) if !is_not_controller(&response) => {
-                    return Ok(response);
+                Either::Left((Ok(forwarded), _)) if !is_not_controller(&forwarded.response) => {
+                    return Ok(forwarded);
                 }
                 Either::Left((Err(error), _)) => {
                     tracing::debug!(api = %Q::KEY, %error, "forwarding failed");
@@ -104,7 +122,7 @@ impl<I: Io> Quorum<I> {
         version_max: i16,
         timeout: Duration,
         request: &Q,
-    ) -> Result<Q::Response, Error> {
+    ) -> Result<Forwarded<Q::Response>, Error> {
         let peer = self.leader_connection(Q::KEY, timeout).await?;
         let version = peer.version::<Q>(version_max).await?;
         let header = RequestHeader {
@@ -117,10 +135,13 @@ impl<I: Io> Quorum<I> {
         let mut encoder = Encoder::new();
         header.encode(&mut encoder, Q::KEY.request_header_version(version))?;
         request.encode(&mut encoder, version)?;
-        let response = send(&peer, context, timeout, encoder.finish().into_bytes()).await?;
-        let mut decoder = Decoder::new(response);
+        let sent = send(&peer, context, timeout, encoder.finish().into_bytes()).await?;
+        let mut decoder = Decoder::new(sent.response);
         ResponseHeader::decode(&mut decoder, Q::KEY.response_header_version(version))?;
-        Ok(Q::Response::decode(&mut decoder, version)?)
+        Ok(Forwarded {
+            response: Q::Response::decode(&mut decoder, version)?,
+            applied_offset: sent.applied_offset,
+        })
     }
 }
 
@@ -131,7 +152,7 @@ fn send<'a, I: Io>(
     context: &'a RequestContext,
     timeout: Duration,
     request_data: Bytes,
-) -> BoxFuture<'a, Result<Bytes, Error>> {
+) -> BoxFuture<'a, Result<Forwarded<Bytes>, Error>> {
     Box::pin(async move {
         let envelope = EnvelopeRequest {
             request_data,
@@ -151,6 +172,11 @@ fn send<'a, I: Io>(
             tracing::warn!("this node cannot forward requests: its principal needs ClusterAction");
         }
         let data = response.response_data.filter(|_| error == ErrorCode::None);
-        data.ok_or_else(|| error.name().into())
+        let mut fields = response.unknown_tagged_fields.iter();
+        let field = fields.find(|it| it.tag == APPLIED_OFFSET_TAG);
+        Ok(Forwarded {
+            response: data.ok_or(error.name())?,
+            applied_offset: field.and_then(|it| Some(i64::from_be_bytes(*it.data.first_chunk()?))),
+        })
     })
 }

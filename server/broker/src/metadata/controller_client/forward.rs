@@ -147,7 +147,8 @@ async fn send<I: Io, R: ApiRequest + Send + Sync>(
     if let Some(context) = on_behalf_of.filter(|_| R::KEY.on_broker()) {
         return quorum
             .forward(context, i16::MAX, FORWARD_TIMEOUT, &request)
-            .await;
+            .await
+            .map(|it| it.response);
     }
     // Brokers retry their own requests, possibly on another controller, so those time out sooner.
     let timeout = match R::KEY.on_broker() {
