@@ -32,6 +32,7 @@ pub mod guard;
 mod invariants;
 #[doc(hidden)]
 pub mod offline;
+mod pacing;
 mod parity;
 pub(crate) mod probe;
 #[doc(hidden)]
@@ -57,6 +58,7 @@ pub use self::{
 };
 use self::{
     format::{Claim, JournalId},
+    pacing::Pacing,
     ring::{FrameId, Lap, Ring},
 };
 use crate::{limits::JOURNAL_APPEND_BYTES_MAX, marks};
@@ -72,6 +74,7 @@ pub struct Journal {
     partitions: BTreeMap<PartitionId, State>,
     /// The number of partitions whose oldest needed entry is in an even and in an odd lap.
     pins: [usize; 2],
+    pacing: Pacing,
     /// The number of partitions that may need any entry in the file.
     unrestored: usize,
     issued_tokens: i64,
@@ -157,6 +160,7 @@ impl Journal {
             ring: Ring::new(bytes),
             partitions: BTreeMap::new(),
             pins: [0; 2],
+            pacing: Pacing::default(),
             unrestored: 0,
             issued_tokens: 0,
             scanned: None,
@@ -258,6 +262,7 @@ impl Journal {
         if self.unrestored > 0 {
             return false;
         }
+        self.pacing.advance(self.ring.lap_progress(), to_flush);
         if !self.ring.is_at_end_of_lap() {
             return true;
         }
@@ -270,7 +275,7 @@ impl Journal {
         }
         let is_pinned = |state: &State| matches!(state, State::Active(it) if it.pinned.is_some());
         let pinned = self.partitions.iter().filter(|(_, state)| is_pinned(state));
-        to_flush.extend(pinned.map(|(partition, _)| *partition));
+        self.pacing = Pacing::new(pinned.map(|(partition, _)| *partition));
         true
     }
 
@@ -388,7 +393,10 @@ impl Journal {
                 self.report(sample, "Acquire");
                 Some(Job::Acquire)
             }
-            State::Active(active) if active.pinned.is_some_and(|lap| lap < self.ring.lap) => {
+            State::Active(active)
+                if active.pinned.is_some_and(|lap| lap < self.ring.lap)
+                    && self.pacing.is_due(partition) =>
+            {
                 marks::JOURNAL_SPACE_REUSED.reach();
                 Some(Job::Flush(active.segment))
             }

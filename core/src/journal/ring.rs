@@ -109,6 +109,12 @@ impl Ring {
         self.pending.is_empty() && self.used + self.frame_bytes_max + BLOCK > self.half_bytes
     }
 
+    /// The bytes that this lap has used, and those after which it ends.
+    pub(super) fn lap_progress(&self) -> (usize, usize) {
+        let usable = self.half_bytes.saturating_sub(self.frame_bytes_max + BLOCK);
+        (self.used, usable)
+    }
+
     /// Notes that no segment depends on the previous lap.
     pub(super) fn free_other_half(&mut self) {
         self.needed_from = self.lap_start;
