@@ -55,6 +55,12 @@ pub trait Listener: Send + Sync + 'static {
 
     /// The bound address, with the actual port if port 0 was requested.
     fn local_addr(&self) -> Result<SocketAddr>;
+
+    /// Sets the send and the receive buffer of later connections, in bytes. `None` leaves a size to
+    /// the backend, which may also round or ignore it.
+    fn set_buffer_sizes(&self, _send: Option<usize>, _receive: Option<usize>) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// A connection: an ordered byte stream in each direction.

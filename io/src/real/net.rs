@@ -8,6 +8,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use rustix::net::sockopt;
 use tokio::{
     io::{AsyncRead, AsyncWrite, Interest, ReadBuf},
     net::{TcpListener, TcpSocket, TcpStream, lookup_host},
@@ -94,6 +95,16 @@ impl Listener for RealListener {
         Ok((RealStream(stream), peer))
     }
 
+    fn set_buffer_sizes(&self, send: Option<usize>, receive: Option<usize>) -> Result<()> {
+        send.map_or(Ok(()), |it| {
+            sockopt::set_socket_send_buffer_size(&self.0, it)
+        })?;
+        receive.map_or(Ok(()), |it| {
+            sockopt::set_socket_recv_buffer_size(&self.0, it)
+        })?;
+        Ok(())
+    }
+
     fn local_addr(&self) -> Result<SocketAddr> {
         self.0.local_addr()
     }
@@ -111,7 +122,7 @@ impl Stream for RealStream {
     fn reset(self) {
         // Closing a socket with a zero linger time sends RST. If setting the option fails, dropping
         // the socket still closes the connection.
-        let _ = rustix::net::sockopt::set_socket_linger(&self.0, Some(std::time::Duration::ZERO));
+        let _ = sockopt::set_socket_linger(&self.0, Some(std::time::Duration::ZERO));
     }
 
     fn poll_send_range(&mut self, cx: &mut Context<'_>, range: &FileRange) -> Poll<Result<usize>> {
@@ -186,8 +197,27 @@ mod tests {
             let address = listener.local_addr().unwrap();
             let _client = RealNet.connect(address).await.unwrap();
             let (accepted, _) = listener.accept().await.unwrap();
-            rustix::net::sockopt::socket_keepalive(&accepted.0)
+            sockopt::socket_keepalive(&accepted.0)
         });
         assert!(keepalive.unwrap().unwrap());
+    }
+
+    #[test]
+    fn accepted_connection_has_the_listeners_buffer_sizes() {
+        let sizes = run(|_| async {
+            let listener = RealNet.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+            listener
+                .set_buffer_sizes(Some(20_000), Some(30_000))
+                .unwrap();
+            let _client = RealNet.connect(listener.local_addr().unwrap()).await;
+            let (accepted, _) = listener.accept().await.unwrap();
+            let send = sockopt::socket_send_buffer_size(&accepted.0).unwrap();
+            (send, sockopt::socket_recv_buffer_size(&accepted.0).unwrap())
+        });
+        // Linux doubles a size, for its own bookkeeping.
+        assert!(matches!(
+            sizes.unwrap(),
+            (20_000, 30_000) | (40_000, 60_000)
+        ));
     }
 }

@@ -106,6 +106,11 @@ pub struct NetSettings {
     pub listeners: Vec<ListenerSettings>,
     /// `socket.request.max.bytes`; at most [`FRAME_BYTES_MAX`].
     pub socket_request_max_bytes: usize,
+    /// `socket.send.buffer.bytes`. `None` unless the file sets a size, because the operating system
+    /// adapts to a long link, on which Kafka's default limits the rate.
+    pub socket_send_buffer_bytes: Option<usize>,
+    /// `socket.receive.buffer.bytes`, likewise.
+    pub socket_receive_buffer_bytes: Option<usize>,
     /// `connections.max.idle.ms`.
     pub connections_max_idle: Duration,
     /// How long a clean shutdown waits for requests in flight.
@@ -139,6 +144,8 @@ impl Default for NetSettings {
                 is_for_nodes: false,
             }],
             socket_request_max_bytes: (100 << 20).min(FRAME_BYTES_MAX),
+            socket_send_buffer_bytes: None,
+            socket_receive_buffer_bytes: None,
             connections_max_idle: Duration::from_secs(600),
             shutdown_grace: Duration::from_secs(5),
         }
@@ -164,11 +171,16 @@ impl NetSettings {
         let controllers = config.controller_listeners.iter();
         let controllers = controllers.filter(|_| !config.is_alone());
         let frame_max = config.get_usize("socket.request.max.bytes");
+        let buffer = |key: &str| {
+            Some(config.get_usize(key)).filter(|it| *it > 0 && config.entries.contains_key(key))
+        };
         Self {
             listeners: clients
                 .chain(controllers.map(|one| listener(one, true)))
                 .collect(),
             socket_request_max_bytes: frame_max.min(FRAME_BYTES_MAX),
+            socket_send_buffer_bytes: buffer("socket.send.buffer.bytes"),
+            socket_receive_buffer_bytes: buffer("socket.receive.buffer.bytes"),
             connections_max_idle: idle(config.get_i64("connections.max.idle.ms")),
             shutdown_grace: SHUTDOWN_GRACE,
         }
@@ -244,6 +256,21 @@ mod tests {
         };
         assert_eq!(read_bytes(1), 1);
         assert_eq!(read_bytes(5_242_880), 1 << 20);
+    }
+
+    #[test]
+    fn socket_buffer_has_a_size_only_if_the_file_gives_one() {
+        for (value, expected) in [
+            (None, None),
+            (Some(-1), None),
+            (Some(102_400), Some(102_400)),
+        ] {
+            let overrides =
+                Vec::from_iter(value.map(|it| format!("socket.send.buffer.bytes={it}")));
+            let settings = NetSettings::new(&BrokerConfig::single_node(&overrides).unwrap());
+            assert_eq!(settings.socket_send_buffer_bytes, expected);
+            assert_eq!(settings.socket_receive_buffer_bytes, None);
+        }
     }
 
     #[test]

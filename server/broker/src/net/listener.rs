@@ -36,7 +36,7 @@ use crate::{
     broker::{Broker, StartError},
     context::{ClientState, ConnectionInfo},
     security::ListenerSecurity,
-    settings::ListenerSettings,
+    settings::{ListenerSettings, NetSettings},
     warnings::Warnings,
 };
 
@@ -178,6 +178,16 @@ impl Network {
     }
 }
 
+fn set_buffer_sizes(listener: &impl Listener, name: &str, net: &NetSettings) {
+    let (send, receive) = (
+        net.socket_send_buffer_bytes,
+        net.socket_receive_buffer_bytes,
+    );
+    if let Err(error) = listener.set_buffer_sizes(send, receive) {
+        warn!(listener = name, %error, "failed to set the socket buffer sizes");
+    }
+}
+
 /// Waits until the broker is unfenced, also in its own metadata. librdkafka may never connect
 /// again after a response that lists no broker.
 async fn wait_until_visible<I: Io>(metadata: &crate::metadata::Metadata<I>) {
@@ -225,6 +235,7 @@ async fn accept<I: Io>(
     alive: mpsc::Sender<()>,
 ) {
     let name = Arc::clone(&settings.name);
+    set_buffer_sizes(&listener, &name, &shared.broker.settings.net);
     let has_tls = security.as_ref().is_some_and(|it| it.tls.is_some());
     tokio::select! {
         biased;
