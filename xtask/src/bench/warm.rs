@@ -23,6 +23,9 @@ use crate::{
 };
 
 const RUN_TIME: Duration = Duration::from_secs(10);
+/// A latency run must contain what happens rarely: many laps of the journal, and several rolls.
+const LATENCY_RUN_TIME: Duration = Duration::from_secs(60);
+const LATENCY_SEGMENT_BYTES: &str = "segment.bytes=8388608";
 const WARM_UP_RUN_TIME: Duration = Duration::from_secs(7);
 /// Kafka's warm-up ends when a run improves on the previous one by less than this factor.
 const STEADY_FACTOR: f64 = 1.1;
@@ -63,6 +66,13 @@ impl WarmLoad {
         match self.work {
             Work::Paced(_) => Unit::Milliseconds,
             _ => Unit::RecordsPerSecond,
+        }
+    }
+
+    fn run_time(&self) -> Duration {
+        match self.work {
+            Work::Paced(_) => LATENCY_RUN_TIME,
+            _ => RUN_TIME,
         }
     }
 
@@ -168,7 +178,7 @@ impl Bench {
                 columns.push((Column::new(Contender::SyncingKafka), brokers));
             }
         }
-        let (time, mut profile) = (RUN_TIME.mul_f64(self.scale), None);
+        let (time, mut profile) = (load.run_time().mul_f64(self.scale), None);
         for pair in 0..pairs {
             let mut order: Vec<_> = columns.iter_mut().collect();
             if pair % 2 == 1 {
@@ -226,6 +236,9 @@ impl Bench {
         create.extend(["-c", "file.delete.delay.ms=0"]);
         if contender == Contender::SyncingKafka {
             create.extend(["-c", "flush.messages=1"]);
+        }
+        if matches!(load.work, Work::Paced(_)) {
+            create.extend(["-c", LATENCY_SEGMENT_BYTES]);
         }
         topic(&create)?;
         let generator = Generator::connect(address, load.bytes).map_err(failed)?;
@@ -292,7 +305,8 @@ impl Bench {
             }
             Work::Paced(rate) => {
                 let latencies = generator.write_paced(rate, time).map_err(failed)?;
-                let measurement = Measurement::quantiles(&latencies, 0.99, &[("p50", 0.5)]);
+                let also = [("p50", 0.5), ("p99.9", 0.999), ("max", 1.0)];
+                let measurement = Measurement::quantiles(&latencies, 0.99, &also);
                 return Ok((latencies.len() as u64, measurement));
             }
         };
