@@ -171,6 +171,12 @@ pub trait File: Clone + Send + Sync + 'static {
     /// Makes all completed writes to this file durable, its length included.
     fn sync_data(&self) -> impl Future<Output = Result<()>> + Send;
 
+    /// Like [`File::sync_data`], for appends that a client may be waiting for. The backend does not
+    /// make it wait for the syncs of other files.
+    fn sync_appends(&self) -> impl Future<Output = Result<()>> + Send {
+        self.sync_data()
+    }
+
     /// Like [`File::write_at`] followed by [`File::sync_data`], with the lowest latency that the
     /// backend has. Meant for whole blocks that are not read again soon.
     fn write_durably(&self, at: u64, bytes: Bytes) -> impl Future<Output = Result<()>> + Send {

@@ -99,6 +99,7 @@ impl File for HostFile {
         fn read_at(at: u64, len: usize) -> Bytes;
         fn write_at(at: u64, pieces: Vec<Bytes>) -> ();
         fn sync_data() -> ();
+        fn sync_appends() -> ();
         fn write_durably(at: u64, bytes: Bytes) -> ();
         fn truncate(len: u64) -> ();
         fn len() -> u64;

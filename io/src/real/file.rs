@@ -24,6 +24,7 @@ use super::{
     os::os,
     page_cache_cost::PageCacheCost,
     sync::RealSyncs,
+    write_back::WriteBack,
 };
 use crate::{
     cache::{DirectIoCache, FileCache, concat},
@@ -59,6 +60,7 @@ pub struct RealFile {
 struct OpenFile {
     file: Arc<StdFile>,
     syncs: Arc<RealSyncs>,
+    write_back: WriteBack,
     /// `None` if direct I/O is disabled.
     direct_io: Option<DirectIoState>,
 }
@@ -153,6 +155,7 @@ impl RealFile {
         let opened = OpenFile {
             file: Arc::new(file),
             syncs,
+            write_back: WriteBack::new(),
             direct_io,
         };
         Self {
@@ -294,10 +297,24 @@ impl File for RealFile {
             Some(cost) => self.run_copy(len, || cost.measure(len, write)),
             None => self.run_copy(len, write),
         };
+        if let Some(range) = self.file.write_back.on_write(at) {
+            self.file
+                .syncs
+                .write_back(Arc::clone(&self.file.file), range);
+        }
         written.map_err(with_plain_kind)
     }
 
+    async fn sync_appends(&self) -> Result<()> {
+        self.file.write_back.on_sync();
+        self.file
+            .syncs
+            .sync_appends(Arc::clone(&self.file.file))
+            .await
+    }
+
     async fn sync_data(&self) -> Result<()> {
+        self.file.write_back.on_sync();
         let synced = self
             .file
             .syncs
@@ -306,8 +323,9 @@ impl File for RealFile {
         synced.map_err(with_plain_kind)
     }
 
-    /// Bypasses the page cache, and the sync scheduler, whose `syncfs` would wait for other files.
+    /// Bypasses the page cache, and waits for no other sync.
     async fn write_durably(&self, at: u64, bytes: Bytes) -> Result<()> {
+        self.file.syncs.on_append();
         self.invalidate_from(at);
         let file = Arc::clone(&self.file);
         blocking(&self.runtime, move || {

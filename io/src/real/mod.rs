@@ -16,6 +16,7 @@ mod os;
 mod page_cache_cost;
 mod sync;
 mod termination;
+mod write_back;
 
 use std::{
     future::Future,

@@ -5,6 +5,7 @@ use std::{
     io::{Error, ErrorKind, Result},
     mem::MaybeUninit,
     num::NonZeroU64,
+    ops::Range,
     os::fd::{AsRawFd, BorrowedFd},
     path::Path,
 };
@@ -52,6 +53,16 @@ impl Os for Linux {
     fn prefetch(&self, file: &File, at: u64, len: usize) {
         // If the kernel ignores the hint, the later read fetches the data.
         let _ = fadvise(file, at, NonZeroU64::new(len as u64), Advice::WillNeed);
+    }
+
+    fn write_back(&self, file: &File, range: Range<u64>) {
+        let (at, len) = (
+            range.start.cast_signed(),
+            (range.end - range.start).cast_signed(),
+        );
+        // SAFETY: the descriptor is open. The flags that wait are not set, because they would take
+        // a write error away from the next `fdatasync`.
+        unsafe { libc::sync_file_range(file.as_raw_fd(), at, len, libc::SYNC_FILE_RANGE_WRITE) };
     }
 
     fn is_cached(&self, file: &File, at: u64, len: usize) -> bool {

@@ -12,6 +12,7 @@ use std::{
     fs::{File, TryLockError},
     io::{Error, ErrorKind, Result},
     mem::MaybeUninit,
+    ops::Range,
     os::fd::BorrowedFd,
     path::Path,
     sync::atomic::{AtomicBool, Ordering},
@@ -44,6 +45,9 @@ pub(super) trait Os: Sync {
 
     /// Starts to read a range into the page cache, without waiting for it.
     fn prefetch(&self, _file: &File, _at: u64, _len: usize) {}
+
+    /// Starts to write a range of the page cache to the device. A later sync reports any error.
+    fn write_back(&self, _file: &File, _range: Range<u64>) {}
 
     /// Whether a range is known to be in the page cache.
     fn is_cached(&self, _file: &File, _at: u64, _len: usize) -> bool {

@@ -437,7 +437,7 @@ impl<I: Io> LogLocation<I> {
 
     /// Syncs a file. A missing file is ignored.
     pub(super) async fn sync_file(&self, name: FileName) -> io::Result<()> {
-        self.files.sync(self.number, &self.dir, name).await
+        self.files.sync((self.number, &self.dir), name, false).await
     }
 
     async fn write(&self, name: FileName, at: u64, pieces: Vec<Bytes>) -> io::Result<()> {

@@ -132,7 +132,13 @@ impl<I: Io> OpenFiles<I> {
     }
 
     /// Syncs a file, through the handle of its first unsynced write. A missing file is ignored.
-    pub(super) async fn sync(&self, partition: u64, dir: &Path, name: FileName) -> io::Result<()> {
+    /// `is_awaited` says whether a producer may be waiting for it.
+    pub(super) async fn sync(
+        &self,
+        (partition, dir): (u64, &Path),
+        name: FileName,
+        is_awaited: bool,
+    ) -> io::Result<()> {
         let key = (partition, name);
         let unsynced = self.state().unsynced.get(&key).cloned();
         let (file, last_write) = match unsynced {
@@ -142,7 +148,10 @@ impl<I: Io> OpenFiles<I> {
                 opened => (opened?, 0),
             },
         };
-        let synced = file.sync_data().await;
+        let synced = match is_awaited {
+            true => file.sync_appends().await,
+            false => file.sync_data().await,
+        };
         let mut state = self.state();
         if state
             .unsynced
@@ -284,7 +293,7 @@ mod tests {
             let open: Vec<_> = files.state().files.keys().map(|it| it.0).collect();
             assert_eq!(open, [0, 1, 2, 9]);
             files.invalidate_all(0);
-            files.sync(1, &dir, log).await.unwrap();
+            files.sync((1, &dir), log, true).await.unwrap();
             files.forget(2, log);
             assert!(files.state().unsynced.keys().eq([&(0, log)]));
             files
@@ -292,7 +301,7 @@ mod tests {
                 .sync_errors
                 .insert((5, log), io::Error::other("write-back"));
             files.invalidate_all(5);
-            assert!(files.sync(5, &dir, log).await.is_err());
+            assert!(files.sync((5, &dir), log, true).await.is_err());
         };
         ottla_io::real::run(test).unwrap();
     }
