@@ -138,7 +138,8 @@ public final class Node {
     public synchronized void stop() {
         Process stopping = process;
         if (stopping == null) return;
-        if (!stopping.isAlive()) test.crashed("node " + id + " exited by itself: " + lastLine());
+        // Another node may have ended the start before anyone saw this one reject its file.
+        if (!stopping.isAlive() && !lastLine().contains(".properties: Invalid value ")) test.crashed("node " + id + " exited by itself: " + lastLine());
         process = null;
         if (!isClusterClosing()) {
             stopping.destroy();
