@@ -68,6 +68,8 @@ pub trait Listener: Sync {
     fn on_replica_stepped(&self, _topic: &Arc<str>, _partition: i32) {}
     /// See [`log_cut`].
     fn on_log_cut(&self, _topic: &Arc<str>, _partition: i32, _offset: i64) {}
+    /// The coverage mark with this name has been reached.
+    fn on_mark(&self, _name: &'static str) {}
 }
 
 #[cfg(madsim)]
@@ -106,6 +108,13 @@ pub fn replica_stepped(topic: &Arc<str>, partition: i32) {
 pub fn log_cut(topic: &Arc<str>, partition: i32, offset: i64) {
     if let Some(listener) = listener() {
         listener.on_log_cut(topic, partition, offset);
+    }
+}
+
+#[inline(always)]
+pub(crate) fn mark_reached(name: &'static str) {
+    if let Some(listener) = listener() {
+        listener.on_mark(name);
     }
 }
 

@@ -12,8 +12,8 @@
 //!   positions from the time of the damage. The harness still requires a write to each of the
 //!   others, and that the consumers read them to the end.
 //! * A report for a partition of the offsets topic also ends the checks of groups.
-//! * Damage to any other file can affect every partition. A report without a partition then
-//!   exempts all.
+//! * Damage to any other file can affect every partition. A report without a partition, or for
+//!   the metadata log, then exempts all.
 //! * A corrupt record (bytes that no producer wrote, under a valid checksum) is never exempt.
 //!   Neither are the other invariants in `NEVER_EXEMPT`, since record loss cannot explain their
 //!   violation.
@@ -21,6 +21,8 @@
 //! A report of damage that no fault caused is a violation (see `corrupt_record`).
 
 use std::collections::BTreeMap;
+
+use ottla::quorum::METADATA_PARTITION_DIR;
 
 use super::{History, unclean::OF_GROUPS};
 use crate::{
@@ -66,8 +68,12 @@ fn reported<'a>(work: &[&'a WorkloadEvent]) -> Option<Scopes<'a>> {
                 widen(partition, *offset);
                 unlocated -= 1;
             }
-            WorkloadEvent::LogCut
-            | WorkloadEvent::DamageTold {
+            WorkloadEvent::ReplicaCut { partition, .. }
+                if unlocated > 0 && partition.to_string() == METADATA_PARTITION_DIR =>
+            {
+                return None;
+            }
+            WorkloadEvent::DamageTold {
                 partition: None, ..
             } if unlocated > 0 => return None,
             WorkloadEvent::DamageTold {
@@ -156,7 +162,6 @@ mod tests {
         assert_eq!(lost(vec![reported(Some(1))]), ["lost_write"]);
         assert!(lost(vec![reported(Some(0))]).is_empty());
         assert!(lost(vec![reported(None)]).is_empty());
-        assert!(lost(vec![WorkloadEvent::LogCut]).is_empty());
         let rotted = |index| WorkloadEvent::ReplicaRotted {
             partition: topic_partition(index),
         };
@@ -169,7 +174,20 @@ mod tests {
             offset: 0,
         };
         assert!(lost(vec![located(0, 0), cut(0)]).is_empty());
+        assert!(lost(vec![cut(0), WorkloadEvent::LogCut]).is_empty());
+        let partition = crate::event::TopicPartition {
+            topic: "__cluster_metadata".into(),
+            partition: 0,
+        };
+        assert!(
+            lost(vec![WorkloadEvent::ReplicaCut {
+                partition,
+                offset: 0
+            }])
+            .is_empty()
+        );
         for events in [
+            vec![cut(1), WorkloadEvent::LogCut],
             vec![located(0, 1), cut(0)],
             vec![located(1, 0), cut(0), reported(None)],
             vec![located(0, 0), cut(1), WorkloadEvent::LogCut],

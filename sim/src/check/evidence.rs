@@ -70,7 +70,8 @@ fn judged_events(invariant: &str, events: &[&E], is_simulated: bool) -> Option<u
         "out_of_order_response" => (count!(Answered), true),
         // The simulator's own clients inspect every fetch response, and record only the wrong ones.
         "unrequested_batch" => (count!(Read), is_simulated),
-        "invalid_index" | "invalid_producer_snapshot" => (count!(FilesRead), true),
+        "invalid_index" => (count!(FilesRead), true),
+        "invalid_producer_snapshot" => (snapshots_read(events), true),
         "replica_divergence" | "under_replicated_partition" => (count!(ReplicasRead), true),
         "incomplete_maximal_isr" => (count!(InSyncKnown), true),
         "double_leader" => (count!(LeaderKnown | ControllerKnown), true),
@@ -82,6 +83,14 @@ fn judged_events(invariant: &str, events: &[&E], is_simulated: bool) -> Option<u
         _ => return None,
     };
     Some(if is_comparable { judged } else { 0 })
+}
+
+fn snapshots_read(events: &[&E]) -> usize {
+    let snapshots = |event: &&E| match event {
+        E::FilesRead { stored, .. } => stored.snapshots.len(),
+        _ => 0,
+    };
+    events.iter().map(snapshots).sum()
 }
 
 #[cfg(test)]

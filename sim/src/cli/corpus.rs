@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     probes::Transition,
     random::SimRandom,
-    scenario::{ProtocolEvent, Scenario},
+    scenario::{MARK, ProtocolEvent, Scenario},
 };
 
 /// Also the number of runs that can proceed while an earlier one is slow.
@@ -147,14 +147,15 @@ fn is_mutated(nth: u64) -> bool {
     nth >= LAG && nth.is_multiple_of(MUTATED_ONE_IN)
 }
 
-fn events_of(transition: &str) -> Vec<ProtocolEvent> {
+/// The events at which a fault meets this transition or coverage mark.
+fn events_of(reached: &str) -> Vec<ProtocolEvent> {
     let Some(Transition {
         machine,
         state,
         input,
-    }) = Transition::parse(transition)
+    }) = Transition::parse(reached)
     else {
-        return Vec::new();
+        return Vec::from_iter(format!("{MARK}:{reached}").parse());
     };
     let names = state.split('/').chain([input]);
     names
@@ -180,6 +181,13 @@ mod tests {
             );
         }
         corpus
+    }
+
+    #[test]
+    fn mutations_aim_at_new_marks_and_transitions() {
+        let events = |it| Vec::from_iter(events_of(it).iter().map(ToString::to_string));
+        assert_eq!(events("TORN_TAIL_CUT"), ["mark:TORN_TAIL_CUT"]);
+        assert_eq!(events("broker idle Tick"), ["broker:idle", "broker:Tick"]);
     }
 
     #[test]

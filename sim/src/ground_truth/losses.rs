@@ -6,6 +6,7 @@ use std::{
     ops::Range,
 };
 
+use ottla::quorum::METADATA_PARTITION_DIR;
 use ottla_core::metadata::{ConfigResource, MetadataImage, PartitionImage};
 use ottla_wire::Uuid;
 
@@ -18,7 +19,7 @@ use crate::{
 /// Partitions are named by their directories.
 #[derive(Default)]
 pub(crate) struct Losses {
-    /// A fault has destroyed durable data outside any partition, which can affect them all.
+    /// A fault has destroyed metadata or a node's identity, which can affect everything.
     pub(crate) is_damaged: bool,
     /// All replicas are complete, so no election may lose a record.
     pub(crate) has_converged: bool,
@@ -159,7 +160,11 @@ impl GroundTruth {
         );
         let dir = path.rsplit('/').nth(1).unwrap_or_default();
         let Some((key, _)) = self.partitions.iter().find(|it| it.1.0 == dir) else {
-            losses.is_damaged = true;
+            // A journal or a checkpoint covers any partition, but not the metadata log.
+            losses.is_damaged |= dir == METADATA_PARTITION_DIR || path.ends_with("meta.properties");
+            let dirs = self.partitions.values().map(|it| it.0.clone());
+            losses.harmed.extend(dirs.clone());
+            losses.destroyed.extend(dirs);
             return;
         };
         losses.harmed.insert(dir.to_owned());

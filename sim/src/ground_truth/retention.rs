@@ -1,6 +1,7 @@
 //! Judges each deletion by the log and the clock of the broker that made it.
 
 use std::{
+    collections::BTreeSet,
     ops::{Range, RangeInclusive},
     time::Duration,
 };
@@ -28,11 +29,13 @@ impl Clocks {
         (*least, *most) = (offset.min(*least), offset.max(*most));
     }
 
-    /// The greatest difference between two readings, in nanoseconds.
-    pub(super) fn spread(&self) -> u64 {
-        self.0.map_or(0, |(least, most)| {
-            most.abs_diff(least).saturating_mul(1_000_000)
-        })
+    /// How far these clocks can be ahead of `other`, in nanoseconds.
+    pub(super) fn lead_over(&self, other: &Self) -> u64 {
+        let lead = self
+            .0
+            .zip(other.0)
+            .map_or(0, |(own, other)| own.1 - other.0);
+        lead.max(0).cast_unsigned().saturating_mul(1_000_000)
     }
 
     fn at(&self, now: u64) -> RangeInclusive<i64> {
@@ -49,7 +52,7 @@ fn millis(nanos: u64) -> i64 {
 impl GroundTruth {
     /// How much earlier the servers' clocks can end a timeout that one has stored for another.
     pub(crate) fn clock_spread(&self) -> Duration {
-        Duration::from_nanos(self.cluster.clocks.spread())
+        Duration::from_nanos(self.cluster.clocks.lead_over(&self.cluster.clocks))
     }
 
     /// A client is about to send DeleteRecords for the partition in `dir`.
@@ -58,9 +61,17 @@ impl GroundTruth {
         *highest = before.max(*highest);
     }
 
-    /// The earliest time that any server may use for expiry.
-    pub(crate) fn slowest_clock(&self) -> i64 {
-        *self.cluster.clocks.at(self.cluster.clock.now()).start()
+    /// The earliest time that broker `id` may use for expiry: its own, or the median that the
+    /// active controller computes from its own and the brokers'.
+    pub(crate) fn slowest_clock(&self, id: i32) -> i64 {
+        let cluster = &self.cluster;
+        let slowest = |id: i32| Some(*cluster.server(id)?.clock.at(cluster.clock.now()).start());
+        let brokers = (1..).take(cluster.scenario.cluster.brokers as usize);
+        let ids = BTreeSet::from_iter(brokers.chain([self.controller.1]));
+        let mut times = Vec::from_iter(ids.into_iter().filter_map(slowest));
+        times.sort_unstable();
+        let median = times.get(times.len().saturating_sub(1) / 2).copied();
+        median.min(slowest(id)).unwrap_or(0)
     }
 
     /// Checks the offsets that a manifest from `writer` has dropped.

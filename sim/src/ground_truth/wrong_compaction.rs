@@ -29,8 +29,10 @@ pub(crate) struct Model {
     committed_at: BTreeMap<i64, u64>,
     /// How long tombstones and markers must stay, in nanoseconds.
     delete_retention: u64,
-    /// How much earlier the servers' clocks can end that time.
+    /// How much earlier any server can end that time, because another has stamped the horizon.
     clock_spread: u64,
+    /// The tombstones and markers that some replica was right to remove. Followers may copy that.
+    expired: BTreeSet<i64>,
     /// The highest log start offset of any replica.
     pub(crate) start: i64,
     /// The high watermark and size of each replica at its last step, and the number of records
@@ -49,17 +51,24 @@ pub(crate) struct Model {
     inherited_end: i64,
 }
 
+/// The virtual time of a check, and how far the clock of the broker that removes records can be
+/// ahead of the one that has set their delete horizon. Both are in nanoseconds.
+#[derive(Clone, Copy)]
+struct CheckTime {
+    at: u64,
+    lead: u64,
+}
+
 impl Model {
     /// Whether compaction may have removed the record at `offset` by `now`.
-    fn may_be_absent(&self, offset: i64, now: u64) -> bool {
+    fn may_be_absent(&self, offset: i64, now: CheckTime) -> bool {
         let Some(logged) = self.log.records.get(&offset) else {
             return true;
         };
         let committed = self.committed_at.range(offset + 1..).next();
         let is_expired = offset < self.inherited_end
-            || committed.is_some_and(|(_, at)| {
-                now - at >= self.delete_retention.saturating_sub(self.clock_spread)
-            });
+            || self.expired.contains(&offset)
+            || committed.is_some_and(|(_, at)| now.at - at + now.lead >= self.delete_retention);
         match logged.visibility {
             Visibility::Pending => false,
             Visibility::Aborted => true,
@@ -77,6 +86,11 @@ impl Model {
         (offset, record): (i64, &StoredRecord),
         now: u64,
     ) -> Result<(), String> {
+        // The read may come from any replica.
+        let now = CheckTime {
+            at: now,
+            lead: self.clock_spread,
+        };
         let is_marker = |offset: &i64| {
             self.log
                 .records
@@ -99,7 +113,7 @@ impl Model {
         &self,
         from: i64,
         (offset, record): (i64, &StoredRecord),
-        now: u64,
+        now: CheckTime,
     ) -> Result<(), String> {
         self.check_absent(from.max(self.start)..offset, now)?;
         match self.log.records.get(&offset).map(|it| &it.record) {
@@ -110,7 +124,11 @@ impl Model {
         }
     }
 
-    fn check_absent(&self, mut offsets: impl Iterator<Item = i64>, now: u64) -> Result<(), String> {
+    fn check_absent(
+        &self,
+        mut offsets: impl Iterator<Item = i64>,
+        now: CheckTime,
+    ) -> Result<(), String> {
         match offsets.find(|offset| !self.may_be_absent(*offset, now)) {
             Some(offset) => Err(format!(
                 "offset {offset} is missing: {:?}",
@@ -125,7 +143,7 @@ impl Model {
         &self,
         replica: &RecordLog,
         (start, end): (i64, i64),
-        now: u64,
+        now: CheckTime,
     ) -> Result<(), String> {
         let mut next = start;
         for (&offset, own) in replica.records.range(start..end) {
@@ -200,7 +218,7 @@ impl Model {
         (id, disk): (i32, &DiskDevice),
         dir: &str,
         (start, end): (i64, i64),
-        now: u64,
+        now: CheckTime,
     ) -> Result<(), String> {
         if self.appending.contains(&id) {
             return Ok(());
@@ -235,7 +253,13 @@ impl Model {
             committed.for_each(|(header, batch)| replica.push(&header, batch));
         });
         comparisons::count(NAME);
-        self.check_replica(&replica, (start, end), now)
+        self.check_replica(&replica, (start, end), now)?;
+        let removed = self.log.records.range(start..end).filter(|(offset, it)| {
+            (it.visibility == Visibility::Marker || it.record.value.is_none())
+                && !replica.records.contains_key(offset)
+        });
+        self.expired.extend(removed.map(|it| *it.0));
+        Ok(())
     }
 }
 
@@ -321,7 +345,7 @@ impl Models {
                 model.restart(history, offsets.log_end);
             }
 
-            model.clock_spread = cluster.clocks.spread();
+            model.clock_spread = cluster.clocks.lead_over(&cluster.clocks);
             let start = handle.earliest_offset().unwrap_or(0);
             let was_observed =
                 model.replicas.contains_key(&id) && !model.unobserved_since.contains_key(&id);
@@ -345,8 +369,11 @@ impl Models {
                 continue;
             }
             let span = (offsets.log_start, offsets.high_watermark.min(model.end));
+            let lead = cluster
+                .server(id)
+                .map_or(0, |it| it.clock.lead_over(&cluster.clocks));
             model
-                .check_if_changed((id, disk), dir, span, now)
+                .check_if_changed((id, disk), dir, span, CheckTime { at: now, lead })
                 .map_err(fail)?;
         }
         Ok(())

@@ -5,7 +5,13 @@ use std::{
     time::Duration,
 };
 
-use crate::event::{EventKind, NodeId};
+use ottla_wire::messages::ApiKey;
+
+use super::Occurrence;
+use crate::{
+    event::{EventKind, NodeId},
+    scenario::ProtocolEvent,
+};
 
 /// Data that a fault has held back arrives within this time after its end.
 const SETTLE_TIME: Duration = Duration::from_secs(4);
@@ -17,6 +23,10 @@ pub(crate) struct Disturbances {
     disconnects: BTreeMap<NodeId, u64>,
     /// The nodes whose share consumer is in a poll.
     pub(crate) polling: BTreeSet<NodeId>,
+    /// The InitProducerId requests of each node to which no server has responded.
+    unanswered_inits: BTreeMap<NodeId, u32>,
+    /// A number that changes whenever a transaction coordinator loads its state.
+    pub(crate) transaction_loads: u64,
     delaying_faults: u32,
     settled_at: u64,
 }
@@ -39,10 +49,26 @@ impl Disturbances {
         }
     }
 
-    /// Within a poll, this request can close the session with a broker that has none of the
-    /// member's partitions left. That releases its records.
-    pub(super) fn on_share_acknowledge(&mut self, node: NodeId) {
-        *self.disconnects.entry(node).or_default() += u64::from(self.polling.contains(&node));
+    pub(super) fn on_message(&mut self, message: ProtocolEvent, ends: Occurrence) {
+        match message {
+            // Within a poll, this request can close the session with a broker that has none of the
+            // member's partitions left. That releases its records.
+            ProtocolEvent::Request(ApiKey::ShareAcknowledge) => {
+                let is_polling = self.polling.contains(&ends.node);
+                *self.disconnects.entry(ends.node).or_default() += u64::from(is_polling);
+            }
+            ProtocolEvent::Request(ApiKey::InitProducerId) => {
+                *self.unanswered_inits.entry(ends.node).or_default() += 1;
+            }
+            ProtocolEvent::Response(ApiKey::InitProducerId) => _ = self.take_init(ends.peer),
+            _ => {}
+        }
+    }
+
+    /// Accounts for one of the node's unanswered InitProducerId requests, if it has any.
+    pub(crate) fn take_init(&mut self, node: NodeId) -> bool {
+        let count = self.unanswered_inits.entry(node).or_default();
+        std::mem::replace(count, count.saturating_sub(1)) > 0
     }
 
     /// A number that changes whenever a connection or share session of `node` may have ended.

@@ -108,9 +108,7 @@ pub(crate) fn end_rule(id: u64) -> (Hits, Vec<PipeId>) {
 pub(crate) fn on_message(message: ProtocolEvent, ends: Occurrence, pipe: PipeId) -> Treatment {
     let treatment = with(|notes| {
         notes.emit(message, ends);
-        if message == ProtocolEvent::Request(ottla_wire::messages::ApiKey::ShareAcknowledge) {
-            notes.disturbances.on_share_acknowledge(ends.node);
-        }
+        notes.disturbances.on_message(message, ends);
         let (messages, random) = (&mut notes.messages, &mut notes.random);
         let (&id, &rule) = messages.rules.iter().find(|(_, rule)| {
             (rule.sender, rule.message) == (ends.node, message)

@@ -37,7 +37,7 @@ pub(crate) use self::{
 use crate::{
     event::{EventKind, NodeId, Recorder, WorkloadEvent},
     random::SimRandom,
-    scenario::{Buggify, ProtocolEvent},
+    scenario::{Buggify, MARK, ProtocolEvent},
 };
 
 thread_local! {
@@ -280,7 +280,9 @@ impl probe::Listener for Listener {
         let node = NODE.get();
         with(|notes| {
             notes.coverage.add(machine, from, input);
-
+            if input == "Load" && machine.name == "transaction" {
+                notes.disturbances.transaction_loads += 1;
+            }
             if node == NodeId::WORLD || !notes.is_listening() {
                 return;
             }
@@ -307,6 +309,14 @@ impl probe::Listener for Listener {
             partition,
         };
         note(|changes| changes.cuts.push((partition, offset)));
+    }
+
+    fn on_mark(&self, name: &'static str) {
+        // The checkers run the broker's code too, outside any node.
+        let node = NODE.get();
+        if node != NodeId::WORLD {
+            emit(node, MARK, name);
+        }
     }
 
     fn force(&self, point: &'static Point) -> Option<Duration> {

@@ -61,13 +61,14 @@ impl Harness {
     /// The cluster must be idle.
     pub(super) async fn check_replica_files(&self) {
         ground_truth::with(|it| it.check_all_replicas());
-        let now = ground_truth::with(|it| it.slowest_clock()).unwrap_or(0);
+        let slowest = |id| ground_truth::with(|it| it.slowest_clock(id)).unwrap_or(0);
+        let times = Vec::from_iter((1..).take(self.servers().len()).map(slowest));
         let replicas = ground_truth::with(|it| it.replicas()).unwrap_or_default();
         let running = (1..).zip(self.servers()).filter(|it| it.1.is_ready());
         let metadata_logs = running.map(|(id, _)| (METADATA_PARTITION_DIR.to_owned(), id));
         let all = Vec::from_iter(replicas.into_iter().chain(metadata_logs));
         for (dir, id) in all.into_iter().filter(|it| !self.is_destroyed(&it.0)) {
-            let server = &self.servers()[id as usize - 1];
+            let (server, now) = (&self.servers()[id as usize - 1], times[id as usize - 1]);
             let on_node =
                 |(invariant, detail)| (invariant, format!("on {}, {detail}", server.node().name()));
             let is_valid = self

@@ -7,7 +7,7 @@
 use ottla_wire::messages::ApiKey;
 
 use super::{
-    Buggify, Fault, FaultKind, Parameters, PointName, ProtocolEvent, Scenario, Span, Trigger,
+    Buggify, Fault, FaultKind, MARK, Parameters, PointName, ProtocolEvent, Scenario, Span, Trigger,
     focus::{self, Focus},
     motif::millis,
     target,
@@ -67,6 +67,15 @@ impl Scenario {
             self.buggify = Some(self.random_points(focus, random));
         } else if self.is_cluster() && random.chance(1, 4) {
             self.buggify = Some(most_points(random));
+        }
+    }
+
+    /// Aims a fault at a coverage mark of the focus, in one run of five.
+    pub(super) fn aim_at_mark(&mut self, focus: &Focus, seed: u64) {
+        let random = &mut SimRandom::new(seed, "aims at marks");
+        if random.chance(1, 5) {
+            let mark = ProtocolEvent::Named(MARK, random.pick(focus.marks).name);
+            self.add_aim(focus, Some(mark), random);
         }
     }
 

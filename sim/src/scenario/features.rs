@@ -22,6 +22,11 @@ impl Scenario {
             let has_work = self.cluster.brokers > 3 || self.cluster.release.is_some();
             self.workload.operators = random.chance(1, if has_work { 2 } else { 6 }).into();
         }
+        let may_upgrade = self.cluster.release.is_some() && self.expect.outage_max.is_none();
+        if may_upgrade && !self.transaction_topics().is_empty() {
+            // `transaction.version` then changes under running transactions.
+            (self.cluster.release, self.workload.operators) = (Some("3.9".to_owned()), 1);
+        }
         if self.queue_topic().is_some() && self.cluster.release.is_some() {
             // The newer groups can start only after an upgrade.
             match self.expect.outage_max {
@@ -211,19 +216,28 @@ impl Scenario {
         }
     }
 
-    /// Uses Kafka's flush policy in a third of the clusters that it can keep safe.
+    /// Uses Kafka's flush policy in half of the clusters that it can keep safe, and cuts the power.
     pub(super) fn maybe_defer_syncs(&mut self, seed: u64) {
         let is_safe = self.expects_durability()
             && self.chaos.is_none()
             && self.acknowledged_copies(&self.topics[0].name) > 1
             && !self.fault_kinds().any(FaultKind::is_damage);
-        if is_safe && SimRandom::new(seed, "flush policy").chance(1, 3) {
+        let random = &mut SimRandom::new(seed, "flush policy");
+        if is_safe && random.chance(1, 2) {
             for topic in &mut self.topics {
                 topic
                     .config
                     .insert(FLUSH_MESSAGES.to_owned(), i64::MAX.to_string());
             }
             self.expect.staggered_cache_losses = true;
+            // A run with a bound on the outage has one fault.
+            for _ in 0..2 * usize::from(self.expect.outage_max.is_none()) {
+                let broker = random.index(self.cluster.brokers as usize);
+                self.faults.push(Fault {
+                    node: self.cluster.names().swap_remove(broker),
+                    ..self.random_fault(FaultKind::PowerLoss, random)
+                });
+            }
         }
     }
 }

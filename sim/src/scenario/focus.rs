@@ -3,7 +3,10 @@
 //! An aim is wasted unless the run exercises its protocol: a held-back Vote needs an election. Each
 //! seed therefore draws most of its faults, aims and points from one [`Focus`].
 
-use ottla_core::buggify::{self, Point};
+use ottla_core::{
+    buggify::{self, Point},
+    marks::{self, Mark},
+};
 use ottla_wire::messages::ApiKey;
 
 use super::FaultKind::{self, *};
@@ -32,6 +35,8 @@ pub(super) struct Focus {
     pub(super) conditions: &'static [FaultKind],
     /// The events at which to aim a fault, separated by spaces.
     pub(super) events: &'static str,
+    /// The coverage marks at which to aim a fault.
+    pub(super) marks: &'static [&'static Mark],
     /// The APIs to intercept, each with an event that may make its messages stale.
     pub(super) messages: &'static [(ApiKey, &'static str)],
     pub(super) points: &'static [&'static Point],
@@ -76,6 +81,17 @@ pub(super) static STORAGE: Focus = Focus {
              partition:offline partition:unsynced partition:DeleteRecords partition:ChangeFailed \
              partition:SyncFailed response:Produce response:Fetch response:DeleteRecords \
              journal:acquiring journal:releasing journal:unrestored replica:reopening",
+    marks: &[
+        &marks::WRITTEN_AGAIN,
+        &marks::TORN_TAIL_CUT,
+        &marks::INDEX_REBUILT,
+        &marks::JOURNAL_REPLAYED,
+        &marks::JOURNAL_SPACE_REUSED,
+        &marks::SEGMENT_FULL,
+        &marks::SEGMENT_DELETED_BELOW_START,
+        &marks::WRITE_TAKEN_BACK,
+        &marks::SYNCED_TOGETHER,
+    ],
     messages: &[(ApiKey::Produce, "process:ready")],
     points: &[
         &buggify::LATE_DISK_COMPLETION,
@@ -101,6 +117,11 @@ pub(super) static GROUPS: Focus = Focus {
     events: "group:loading group:preparing-rebalance group:completing-rebalance group:stable \
              group:assignment-pending group:assignment-pending group:OffsetCommit group:Delete \
              request:JoinGroup request:SyncGroup request:OffsetCommit response:OffsetCommit",
+    marks: &[
+        &marks::GROUP_SESSION_EXPIRED,
+        &marks::GROUP_MEMBER_LEFT_BEHIND,
+        &marks::GROUP_COMMIT_FENCED,
+    ],
     messages: &[
         (ApiKey::OffsetCommit, "group:stable"),
         (ApiKey::OffsetFetch, "group:stable"),
@@ -120,6 +141,11 @@ pub(super) static PRODUCERS: Focus = Focus {
     ],
     conditions: &[SlowNetwork, SlowNetwork, SlowDisk],
     events: "request:Produce response:Produce response:InitProducerId partition:unsynced",
+    marks: &[
+        &marks::DUPLICATE_RECOGNISED,
+        &marks::SYNC_SHARED,
+        &marks::SEGMENT_FULL,
+    ],
     messages: &[
         (ApiKey::Produce, "response:Metadata"),
         (ApiKey::Metadata, "metadata:leader-changed"),
@@ -159,6 +185,13 @@ pub(super) static REPLICATION: Focus = Focus {
              partition:uncommitted partition:Follow metadata:leader-changed metadata:leaderless \
              metadata:reassigning metadata:eligible-replica request:AlterPartition disk:truncate \
              response:DeleteRecords fault:ended",
+    marks: &[
+        &marks::LOGS_COMPARED,
+        &marks::PARTITION_LOST,
+        &marks::JOURNAL_REPLAYED,
+        &marks::DUPLICATE_RECOGNISED,
+        &marks::SEGMENT_FULL,
+    ],
     messages: &[
         (ApiKey::Fetch, "partition:Follow"),
         (ApiKey::Fetch, "partition:Lead"),
@@ -191,6 +224,7 @@ pub(super) static ELECTIONS: Focus = Focus {
     events: "election:prospective election:candidate election:leader election:leader \
              election:voted election:Voters file:quorum-state request:Vote response:Vote \
              request:FetchSnapshot controller:active controller:uncommitted",
+    marks: &[&marks::METADATA_SNAPSHOT_MADE, &marks::WRITTEN_AGAIN],
     messages: &[
         (ApiKey::Vote, "election:candidate"),
         (ApiKey::Vote, "election:candidate"),
@@ -219,6 +253,7 @@ pub(super) static SESSIONS: Focus = Focus {
     events: "broker:registering broker:lease-expired broker:leased controller:TakeIn \
              controller:broker-fenced controller:AssignReplicas controller:AlterPartition \
              controller:active process:stopping fault:started",
+    marks: &[&marks::METADATA_SNAPSHOT_MADE, &marks::LOGS_COMPARED],
     messages: &[
         (ApiKey::BrokerHeartbeat, "controller:broker-fenced"),
         (ApiKey::BrokerRegistration, "election:leader"),
@@ -243,6 +278,12 @@ pub(super) static TRANSACTIONS: Focus = Focus {
     events: "transaction:prepared transaction:prepared transaction:uncommitted transaction:loading \
              transaction:MarkersWritten transaction:End transaction:Add group:Marker \
              group:TxnOffsetCommit response:EndTxn request:WriteTxnMarkers",
+    marks: &[
+        &marks::TRANSACTION_TIMED_OUT,
+        &marks::VERIFICATION_REPEATED,
+        &marks::PRODUCER_ID_ROTATED,
+        &marks::JOURNAL_REPLAYED,
+    ],
     messages: &[
         (ApiKey::WriteTxnMarkers, "transaction:Add"),
         (ApiKey::AddPartitionsToTxn, "transaction:MarkersWritten"),
@@ -275,6 +316,12 @@ pub(super) static MODERN_GROUPS: Focus = Focus {
     events: "group:loading group:reconciling group:reconciling group:uncommitted \
              response:ConsumerGroupHeartbeat response:ShareAcknowledge response:ShareFetch \
              request:WriteShareGroupState response:StreamsGroupHeartbeat share:reading share:Written",
+    marks: &[
+        &marks::GROUP_TASK_UNRELEASED,
+        &marks::GROUP_MEMBER_FENCED,
+        &marks::SHARE_LOCK_EXPIRED,
+        &marks::SHARE_DELIVERY_LIMIT_REACHED,
+    ],
     messages: &[
         (ApiKey::ConsumerGroupHeartbeat, "group:reconciling"),
         (ApiKey::StreamsGroupHeartbeat, "group:reconciling"),

@@ -44,7 +44,7 @@ impl Scenario {
         let mut scenario = Self::with_chaos(seed);
         let mut random = SimRandom::new(seed, "dense");
         if random.chance(2, 3) {
-            scenario.make_dense(&mut random);
+            scenario.make_dense(seed, &mut random);
         }
         scenario.add_independent_features(seed);
         scenario.maybe_secure(seed);
@@ -79,7 +79,7 @@ impl Scenario {
     }
 
     /// Makes a short run whose clients, settings and faults concentrate on one protocol.
-    fn make_dense(&mut self, random: &mut SimRandom) {
+    fn make_dense(&mut self, seed: u64, random: &mut SimRandom) {
         let focus = self.random_focus(random);
         let is = |other| std::ptr::eq(focus, other);
         let workload = &mut self.workload;
@@ -123,7 +123,8 @@ impl Scenario {
         self.drop_impossible_faults();
         self.expect.acknowledged_min = 0;
         self.aim_faults(focus, random);
-        if random.chance(1, 8) {
+        self.aim_at_mark(focus, seed);
+        if random.chance(1, 4) {
             self.repeat_faults(random.pick(&[2, 3]));
         }
     }
@@ -313,7 +314,7 @@ impl Scenario {
         if single_fault.chance(1, ONE_FAULT_ONE_IN) {
             scenario.use_single_fault(&mut single_fault);
         } else if single_fault.chance(5, 6) {
-            scenario.make_dense(&mut SimRandom::new(seed, "dense"));
+            scenario.make_dense(seed, &mut SimRandom::new(seed, "dense"));
         }
         scenario.add_independent_features(seed);
         scenario.maybe_secure(seed);

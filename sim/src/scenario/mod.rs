@@ -34,6 +34,7 @@ pub use ottla_faults::{FaultKind, Span, target};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::guarantees::{Limits, UNCLEAN_ELECTION};
+pub(crate) use self::trigger::MARK;
 pub use self::{
     cluster::{Cluster, Member},
     fault::{Chaos, FAULTS_STREAM, Fault},

@@ -2,7 +2,7 @@
 
 use std::{fmt, str::FromStr};
 
-use ottla_core::machines::MACHINES;
+use ottla_core::{machines::MACHINES, marks};
 use ottla_faults::Line;
 use ottla_wire::messages::ApiKey;
 use serde::{Deserialize, Serialize};
@@ -17,9 +17,13 @@ pub enum ProtocolEvent {
     Request(ApiKey),
     /// `response:Vote`: the node sends a response of this API.
     Response(ApiKey),
-    /// A machine of [`MACHINES`] enters a state or handles an input, or one of [`WORLD_EVENTS`].
+    /// A machine of [`MACHINES`] enters a state or handles an input, a coverage mark is reached,
+    /// or one of [`WORLD_EVENTS`].
     Named(&'static str, &'static str),
 }
+
+/// The source of the events that are named after coverage marks.
+pub(crate) const MARK: &str = "mark";
 
 /// The events that the simulator itself reports, by source.
 pub const WORLD_EVENTS: [(&str, &[&str]); 6] = [
@@ -54,7 +58,9 @@ impl ProtocolEvent {
                 states.chain(machine.inputs).copied().collect(),
             )
         });
-        machines.chain(WORLD_EVENTS.map(|(source, names)| (source, names.to_vec())))
+        let marks = (MARK, marks::ALL.iter().map(|mark| mark.name).collect());
+        let world = WORLD_EVENTS.map(|(source, names)| (source, names.to_vec()));
+        machines.chain(world).chain([marks])
     }
 
     /// Whether the event is a request or a response.
@@ -204,6 +210,7 @@ mod tests {
         for (text, expected) in [
             (fault("request:Votes"), "a Kafka API"),
             (fault("election:king"), "candidate"),
+            (fault("mark:TORN"), "TORN_TAIL_CUT"),
             (fault("vote"), "SOURCE:NAME"),
             (point, "late-heartbeat"),
         ] {

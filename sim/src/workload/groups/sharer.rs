@@ -19,7 +19,10 @@ use crate::{
     probes,
     random::SimRandom,
     settings::{LOCK_DURATION, QUEUE, QUEUE_PARTITIONS},
-    workload::{producer::short_timeouts, transactional},
+    workload::{
+        producer::short_timeouts,
+        transactional::{self, IdleSince},
+    },
 };
 
 pub(crate) const GROUP: &str = "sharers";
@@ -59,12 +62,16 @@ pub(crate) async fn run(own: GroupClient, mut random: SimRandom, stop: watch::Re
 }
 
 /// Commits and aborts transactions until the faults end, or the producer is unusable.
-async fn transact(own: &GroupClient, random: &mut SimRandom) -> Result<(), TransactionError> {
+async fn transact(
+    own: &GroupClient,
+    idle: &mut IdleSince,
+    random: &mut SimRandom,
+) -> Result<(), TransactionError> {
     transactional::register(&own.holder.0);
     let builder = Producer::builder(own.client.io.clone(), [&own.client.bootstrap])
         .client(short_timeouts("sharer"));
     let mut producer = builder
-        .transactional(own.holder.0.as_str(), Duration::from_secs(2))
+        .transactional(own.holder.0.as_str(), transactional::TIMEOUT)
         .await?;
     while !ledger(|it| it.is_draining) {
         let (value, mut written) = (random.pick(&["job", "job", ABORTED]), Vec::new());
@@ -81,7 +88,9 @@ async fn transact(own: &GroupClient, random: &mut SimRandom) -> Result<(), Trans
         if value == ABORTED {
             producer.abort().await?;
         } else {
+            let sent = IdleSince::now(&own.client);
             producer.commit().await?;
+            idle.on_commit(&own.client, sent);
             for record in written.into_iter().filter(|it| it.1 >= 0) {
                 ledger(|it| it.on_produced(record));
             }
@@ -93,10 +102,12 @@ async fn transact(own: &GroupClient, random: &mut SimRandom) -> Result<(), Trans
 }
 
 async fn produce(own: &GroupClient, mut random: SimRandom) {
-    while own.is_transactional
-        && !ledger(|it| it.is_draining)
-        && transact(own, &mut random).await.is_err()
-    {
+    while own.is_transactional && !ledger(|it| it.is_draining) {
+        let mut idle = IdleSince::now(&own.client);
+        let Err(error) = transact(own, &mut idle, &mut random).await else {
+            break;
+        };
+        idle.check(&own.client, &own.holder.0, &error);
         own.client.io.sleep(Duration::from_millis(100)).await;
     }
     let builder = Producer::builder(own.client.io.clone(), [&own.client.bootstrap]);

@@ -81,6 +81,7 @@ impl Provisioner {
             topics,
             allow_auto_topic_creation: true
         });
+        self.call(&request, 1..=12).await?;
         let topic = self.call(&request, 1..=12).await?.topics.pop()?;
         let found = topic.partitions.first()?.replica_nodes.len();
         self.compare("the replication factor", found, replicas);

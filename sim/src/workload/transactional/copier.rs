@@ -13,7 +13,7 @@ use ottla_core::{metadata::features::GROUP_VERSION, time::Instant};
 use ottla_io::Clock as _;
 use tokio::sync::watch;
 
-use super::{FAILED, TIMEOUT, TransactionPlan, record};
+use super::{FAILED, IdleSince, TIMEOUT, TransactionPlan, record};
 use crate::{
     ground_truth::Intent,
     io::SimIo,
@@ -28,6 +28,7 @@ struct Copier {
     transactions: u32,
     /// The coordinator has updated the transactional id at this time or later.
     used_at: Instant,
+    idle: IdleSince,
 }
 
 /// Runs until `stop` is set.
@@ -36,6 +37,7 @@ pub(crate) async fn run(plan: TransactionPlan, random: SimRandom, mut stop: watc
     let io = plan.client.io.clone();
     let undisturbed_until = io.now().monotonic.after(plan.duration);
     let mut copier = Copier {
+        idle: IdleSince::now(&plan.client),
         plan,
         random,
         transactions: 0,
@@ -43,13 +45,14 @@ pub(crate) async fn run(plan: TransactionPlan, random: SimRandom, mut stop: watc
     };
     let copies = async {
         loop {
-            if let Err(error) = copier.session().await
-                && copier.plan.is_fault_free
-                && io.now().monotonic < undisturbed_until
-                && !copier.has_expired(&*error)
-            {
-                let detail = format!("{}: {error}", copier.plan.transactional_id);
-                copier.plan.client.report(FAILED, detail);
+            if let Err(error) = copier.session().await {
+                let (plan, id) = (&copier.plan, &copier.plan.transactional_id);
+                let is_undisturbed = plan.is_fault_free && io.now().monotonic < undisturbed_until;
+                if is_undisturbed && !copier.has_expired(&*error) {
+                    plan.client.report(FAILED, format!("{id}: {error}"));
+                } else if let Some(error) = error.downcast_ref() {
+                    copier.idle.check(&plan.client, id, error);
+                }
             }
             io.sleep(Duration::from_millis(100)).await;
         }
@@ -78,7 +81,7 @@ impl Copier {
         let builder = Producer::builder(io.clone(), [&bootstrap])
             .client(client.clone())
             .delivery_timeout(Duration::from_secs(10));
-        self.used_at = io.now().monotonic;
+        (self.used_at, self.idle) = (io.now().monotonic, IdleSince::now(&self.plan.client));
         let mut producer = builder
             .transactional(self.plan.transactional_id.as_str(), TIMEOUT)
             .await?;
@@ -153,7 +156,9 @@ impl Copier {
             return Ok(false);
         }
         record(&name, Intent::CommitSent(writes));
+        let sent = IdleSince::now(&self.plan.client);
         producer.commit().await?;
+        self.idle.on_commit(&self.plan.client, sent);
         record(&name, Intent::Committed(writes));
         Ok(true)
     }

@@ -1,6 +1,7 @@
 //! The transactional clients: transactors build their own requests, and copiers use `ottla-client`.
 
 pub(crate) mod copier;
+mod fatal_errors;
 pub(super) mod messages;
 mod offset_reader;
 pub(crate) mod transactor;
@@ -11,6 +12,7 @@ use ottla_client::producer::{Producer, Record, TransactionError};
 use ottla_core::metadata::features::Levels;
 use ottla_io::Clock as _;
 
+pub(super) use self::fatal_errors::IdleSince;
 use super::{model_reader::ModelClient, producer::short_timeouts, raw::RawClient};
 use crate::{
     comparisons,
@@ -26,7 +28,7 @@ pub(crate) const INVARIANT: (&str, &str) = (
 );
 
 /// `transaction.timeout.ms`.
-const TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a transactional client does.
 pub(crate) struct TransactionPlan {

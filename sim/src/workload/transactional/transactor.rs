@@ -5,22 +5,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::{join3, select};
-use ottla_core::{
-    metadata::features::TRANSACTION_VERSION, partition::ProducerIdAndEpoch, time::Instant,
-};
+use ottla_core::{metadata::features::TRANSACTION_VERSION, partition::ProducerIdAndEpoch};
 use ottla_io::{Clock as _, Spawn as _};
 use ottla_wire::{ErrorCode, records::BatchBuilder};
 use tokio::sync::watch;
 
 use super::{
-    FAILED, TIMEOUT, TransactionPlan,
+    FAILED, IdleSince, TIMEOUT, TransactionPlan,
     messages::{Connections, Message, Step},
     record,
 };
 use crate::{
     comparisons,
     event::TopicPartition,
-    ground_truth::{self, Intent},
+    ground_truth::Intent,
     random::SimRandom,
     settings::{OUTPUT, TABLE},
     workload::raw::RawError,
@@ -38,7 +36,7 @@ struct Transactor<'a> {
     sequences: BTreeMap<TopicPartition, i32>,
     transactions: u32,
     /// When the producer last sent a successful request that left no transaction open.
-    idle_at: Instant,
+    idle: IdleSince,
     /// The requests of the current transaction.
     sent: Vec<Message>,
     /// Requests that must have no effect any more.
@@ -61,7 +59,7 @@ pub(crate) async fn run(plan: TransactionPlan, random: SimRandom, mut stop: watc
         },
         sequences: BTreeMap::new(),
         transactions: 0,
-        idle_at: plan.client.io.now().monotonic,
+        idle: IdleSince::now(&plan.client),
         sent: Vec::new(),
         delayed: Vec::new(),
     };
@@ -109,16 +107,9 @@ impl Transactor<'_> {
         !self.sender.is_version_2 && self.transactions.is_multiple_of(3)
     }
 
-    /// Whether a timeout, an expired id or lost records can have ended the producer.
-    fn may_be_expired(&self) -> bool {
-        let skew = ground_truth::with(|it| it.clock_spread()).unwrap_or_default();
-        self.plan.client.io.now().monotonic.since(self.idle_at) + skew >= TIMEOUT
-            || ground_truth::with(|it| it.has_intact_transactions()) != Some(true)
-    }
-
     /// Whether a fatal error has a cause. Each delayed request explains only one.
     fn explain_fatal_error(&self) -> bool {
-        self.may_be_expired()
+        self.idle.may_be_expired(&self.plan.client)
             || super::unanswered(&self.sender.id, |it| it.pop_first().is_some()) != Some(false)
     }
 
@@ -133,11 +124,14 @@ impl Transactor<'_> {
         let message = self.message(step);
         self.sent.push(message.clone());
         let has_no_delayed = super::unanswered(&self.sender.id, |it| it.is_empty()) == Some(true);
-        comparisons::add(FAILED, (has_no_delayed && !self.may_be_expired()).into());
-        let sent_at = self.plan.client.io.now().monotonic;
+        comparisons::add(
+            FAILED,
+            (has_no_delayed && !self.idle.may_be_expired(&self.plan.client)).into(),
+        );
+        let sent = IdleSince::now(&self.plan.client);
         let next = self.connections.send(&message).await?;
         if matches!(message.step, Step::Init(_) | Step::End(_)) {
-            self.idle_at = sent_at;
+            self.idle = sent;
         }
         if std::mem::replace(&mut self.sender.producer, next) != next {
             self.sequences.clear();
