@@ -12,7 +12,7 @@ use ottla_wire::{
         DescribeProducersRequest, ListOffsetsRequest, MetadataRequest, describe_producers_request,
         list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
         metadata_request::MetadataRequestTopic,
-        metadata_response::MetadataResponsePartition,
+        metadata_response::{MetadataResponsePartition, MetadataResponseTopic},
     },
 };
 
@@ -172,18 +172,25 @@ fn replica_without_a_leader_is_not_described_as_complete() {
 }
 
 /// The partitions of a topic, which the broker creates if it is missing.
-fn partitions(broker: &Process, version: i16, topic: &str) -> Vec<MetadataResponsePartition> {
+/// Requests the topic's metadata, and its creation if it is missing.
+fn topic(broker: &Process, version: i16, name: &str) -> MetadataResponseTopic {
     let request = MetadataRequest {
         topics: Some(vec![MetadataRequestTopic {
-            name: Some(topic.into()),
+            name: Some(name.into()),
             ..Default::default()
         }]),
         allow_auto_topic_creation: true,
         ..Default::default()
     };
-    let mut client = Raw::connect(broker.port);
+    Raw::connect(broker.port)
+        .call(version, &request)
+        .topics
+        .remove(0)
+}
+
+fn partitions(broker: &Process, version: i16, name: &str) -> Vec<MetadataResponsePartition> {
     until("the topic's creation", || {
-        let topic = client.call(version, &request).topics.remove(0);
+        let topic = topic(broker, version, name);
         (topic.error_code == 0).then_some(topic.partitions)
     })
 }
@@ -199,6 +206,8 @@ fn automatic_topic_takes_the_brokers_defaults_before_the_controllers() {
     let files: [&[&str]; 3] = [&first, &["num.partitions=1"], &[]];
     let (_controller, brokers) = start(dir.path(), &["num.partitions=4"], &files);
     for (broker, name, expected) in [(0, "a", (3, 2)), (1, "b", (1, 1)), (2, "c", (4, 1))] {
+        let first = topic(&brokers[broker], 12, name);
+        assert_eq!(first.error_code, ErrorCode::UnknownTopicOrPartition as i16);
         let created = partitions(&brokers[broker], 12, name);
         assert_eq!((created.len(), created[0].replica_nodes.len()), expected);
     }

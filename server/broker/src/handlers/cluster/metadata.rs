@@ -1,11 +1,10 @@
 //! Metadata (3): the brokers, the topics and the partition leaders.
 //!
-//! A request may create a missing topic (`auto.create.topics.enable`). If creation is quick, the
-//! same response includes the topic, because this node applies a metadata change before it reports
-//! the result.
+//! A request may create a missing topic (`auto.create.topics.enable`). As in Kafka, its response
+//! reports the topic as unknown, and the client asks again. A standalone node lists it at once.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::Ordering},
 };
 
@@ -61,12 +60,12 @@ pub async fn handle<I: Io>(
     {
         return invalid_request(&request);
     }
-    let (access, mut uncreatable) = (broker.access(context), BTreeSet::new());
+    let (access, mut errors) = (broker.access(context), BTreeMap::new());
     if let Some(topics) = requested
         && request.allow_auto_topic_creation
     {
         let names = topics.iter().filter(|t| t.topic_id.is_zero());
-        uncreatable = create_missing(broker, &access, names.filter_map(|t| t.name.as_ref())).await;
+        errors = create_missing(broker, &access, names.filter_map(|t| t.name.as_ref())).await;
     }
     let now = broker.io.now().monotonic;
     let image = broker.metadata.cache.image();
@@ -84,7 +83,7 @@ pub async fn handle<I: Io>(
         listener: &context.connection.listener,
         version,
         access: &access,
-        uncreatable,
+        errors,
     };
     let is_stopping = broker.is_stopping.load(Ordering::Relaxed);
     let mut response = MetadataResponse {
@@ -106,19 +105,19 @@ pub async fn handle<I: Io>(
     response
 }
 
-/// Creates the missing topics, if the configuration allows it. A topic whose creation fails or is
-/// slow is reported as unknown. Returns the topics that the caller may describe but not create.
+/// Creates the missing topics, if the configuration allows it. Returns the errors that the
+/// response has for them, whatever the metadata says by then.
 async fn create_missing<'a, I: Io>(
     broker: &Arc<Broker<I>>,
     access: &Access<'_>,
     names: impl Iterator<Item = &'a Str>,
-) -> BTreeSet<Str> {
+) -> BTreeMap<Str, ErrorCode> {
     if !broker
         .metadata
         .cache
         .broker_flag("auto.create.topics.enable")
     {
-        return BTreeSet::new();
+        return BTreeMap::new();
     }
     let (missing, denied): (BTreeSet<Str>, _) = {
         let image = broker.metadata.cache.image();
@@ -136,7 +135,11 @@ async fn create_missing<'a, I: Io>(
         let topics = missing.iter().map(|name| new_topic(&broker.metadata, name));
         auto_topic_creation::create(broker, Some(access.context), topics.collect()).await;
     }
-    denied
+    let is_cluster = broker.metadata.raft.quorum().is_some();
+    let unknown = missing.into_iter().filter(|_| is_cluster);
+    let unknown = unknown.map(|name| (name, ErrorCode::UnknownTopicOrPartition));
+    let denied = denied.into_iter().map(|name| (name, TOPIC.denial()));
+    unknown.chain(denied).collect()
 }
 
 /// The metadata as a client of one listener sees it.
@@ -148,7 +151,8 @@ struct View<'a> {
     listener: &'a str,
     version: i16,
     access: &'a Access<'a>,
-    uncreatable: BTreeSet<Str>,
+    /// The result of [`create_missing`].
+    errors: BTreeMap<Str, ErrorCode>,
 }
 
 impl View<'_> {
@@ -217,8 +221,11 @@ impl View<'_> {
         let Some(name) = name else {
             return missing(ErrorCode::UnknownTopicId, None);
         };
-        if !may_describe(name) || self.uncreatable.contains(name) {
+        if !may_describe(name) {
             return missing(TOPIC.denial(), Some(name.clone()));
+        }
+        if let Some(&error) = self.errors.get(name) {
+            return missing(error, Some(name.clone()));
         }
         match self.image.topic(name) {
             Some(topic) => self.topic(topic),
