@@ -358,18 +358,30 @@ impl Server {
         let InitialVoters::Named(voters) = &self.format_options.as_ref()?.voters else {
             return None;
         };
-        let disk = self.node.disk();
-        let mut files = disk
-            .paths()
-            .into_iter()
-            .filter(|it| it.0.ends_with("meta.properties"));
-        Some(files.any(|(path, _)| {
-            let contents = disk.contents(std::path::Path::new(&path));
-            let text = String::from_utf8_lossy(&contents);
+        Some(
             voters
                 .iter()
-                .any(|it| text.contains(&it.key.directory_id.to_string()))
-        }))
+                .any(|it| self.has_directory(it.key.directory_id)),
+        )
+    }
+
+    pub(crate) fn has_directory(&self, id: ottla_wire::Uuid) -> bool {
+        let (disk, id) = (self.node.disk(), id.to_string());
+        let paths = disk.paths();
+        let mut files = paths.iter().filter(|it| it.0.ends_with("meta.properties"));
+        files.any(|(path, _)| {
+            String::from_utf8_lossy(&disk.contents(std::path::Path::new(path))).contains(&id)
+        })
+    }
+
+    /// The directories in this node's voter set. A static quorum has none.
+    pub(crate) fn voter_directories(&self) -> Vec<ottla_wire::Uuid> {
+        let voters = self.with(|state| state.running.as_ref()?.broker().metadata.raft.voters());
+        let voters = voters.iter().flat_map(|it| &it.voters);
+        voters
+            .map(|it| it.voter_directory_id)
+            .filter(|it| !it.is_zero())
+            .collect()
     }
 
     async fn start_broker(

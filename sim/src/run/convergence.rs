@@ -263,8 +263,9 @@ impl Harness {
         }
     }
 
-    /// Whether two replicas, or one of only two, end with records that another has replaced before
-    /// the last leader's epoch. If that one's disk were an older copy, they could be committed.
+    /// Whether two replicas, or one of only two with whole logs, end with records that another has
+    /// replaced before the last leader's epoch. If that one's disk were an older copy, they could
+    /// be committed.
     /// A restored member of the ISR suffices alone, because nothing shows which disk is the copy.
     fn has_undecidable_tail(&self, dir: &str, partition: &Partition) -> bool {
         if ground_truth::with(|it| it.has_eligible_replica(dir)) != Some(false) {
@@ -291,12 +292,14 @@ impl Harness {
         let tails = Vec::from_iter(partition.replicas.iter().filter_map(last_epoch));
         let is_restored =
             |id| ground_truth::with(|it| it.is_mishandled_member(dir, id)) == Some(true);
+        let lost = partition.offline.iter().filter(|it| is_restored(**it));
+        let whole = partition.replicas.len() - lost.count();
         tails.iter().any(|(epoch, offsets, _)| {
             let mut holders = tails
                 .iter()
                 .filter(|it| it.0 < *epoch && it.1.end > offsets.start);
             epoch + 1 < partition.leader_epoch
-                && (holders.clone().count() > usize::from(partition.replicas.len() > 2)
+                && (holders.clone().count() > usize::from(whole > 2)
                     || holders.any(|it| is_restored(it.2)))
         })
     }

@@ -168,6 +168,7 @@ impl Elector<'_> {
         let candidates: Vec<_> = target.replicas.iter().map(candidate).collect();
         let copies = self.cluster.image.committed_copies(&topic.name, partition);
         let copies = copies.min(target.replicas.len().saturating_sub(target.adding.len()));
+        tracing::debug!(topic = %topic.name, index, copies, ?candidates, "comparing the replicas' logs");
         let is_available = |it: &&Candidate<'_>| {
             it.is_electable || target.election == Election::Forced && is_up(it.id)
         };
