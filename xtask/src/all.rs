@@ -16,7 +16,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    interop, mutants,
+    compat, interop, mutants,
     process::{Failure, output, root},
     test,
 };
@@ -61,6 +61,10 @@ fn steps() -> Vec<Step> {
     }
     steps.extend([
         step("chaos", "chaos"),
+        step(
+            "upgrade",
+            &format!("chaos --upgrade {}", compat::LAST_RELEASE),
+        ),
         step("counts", "counts"),
         step("dist", "dist --no-tests"),
         step("mutants", "mutants --no-shrink --resume"),

@@ -44,6 +44,25 @@ pub(crate) struct Broker {
     command: Rc<dyn Fn() -> Command>,
 }
 
+/// What a single broker gets besides its defaults.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Additions {
+    /// The address of a listener with TLS.
+    pub(crate) tls_address: Option<String>,
+    /// As `key=value`.
+    pub(crate) settings: Vec<String>,
+    /// Only Ottla gets these variables.
+    pub(crate) environment: Vec<(String, String)>,
+}
+
+impl Additions {
+    /// The end of the value of `listeners`.
+    fn listeners(&self) -> String {
+        let listener = self.tls_address.as_ref().map(|it| format!(",SSL://{it}"));
+        listener.unwrap_or_default()
+    }
+}
+
 impl fmt::Debug for Broker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "broker {} at {}", self.child.id(), self.address)
@@ -51,37 +70,48 @@ impl fmt::Debug for Broker {
 }
 
 impl Broker {
-    /// Starts the release build of Ottla with its defaults.
-    pub(crate) fn start(paths: &InteropPaths) -> Result<Self, Failure> {
-        Self::start_program(paths, binary())
-    }
-
-    /// Like [`Broker::start`], with a data directory named after `check`, so that checks can run
-    /// concurrently.
+    /// Starts the release build with its defaults. The data directory is named after `check`, so
+    /// that checks can run concurrently.
     pub(crate) fn start_for_check(paths: &InteropPaths, check: &str) -> Result<Self, Failure> {
-        Self::start_in(paths, &format!("{check}-data"), binary())
+        Self::start_in(
+            paths,
+            &format!("{check}-data"),
+            binary(),
+            Additions::default(),
+        )
     }
 
-    /// Starts another build of Ottla.
-    pub(crate) fn start_program(paths: &InteropPaths, program: PathBuf) -> Result<Self, Failure> {
+    /// Starts any build of Ottla.
+    pub(crate) fn start_program(
+        paths: &InteropPaths,
+        program: PathBuf,
+        more: &Additions,
+    ) -> Result<Self, Failure> {
         let dir = if program == binary() {
             "data"
         } else {
             "other-data"
         };
-        Self::start_in(paths, dir, program)
+        Self::start_in(paths, dir, program, more.clone())
     }
 
-    fn start_in(paths: &InteropPaths, dir: &str, program: PathBuf) -> Result<Self, Failure> {
+    fn start_in(
+        paths: &InteropPaths,
+        dir: &str,
+        program: PathBuf,
+        more: Additions,
+    ) -> Result<Self, Failure> {
         let failed = |error| Failure::Start("ottla".into(), error);
         let data = fresh_data_dir(paths, dir).map_err(failed)?;
         let address = address().map_err(failed)?;
-        let listeners = format!("listeners=PLAINTEXT://{address}");
+        let listeners = format!("listeners=PLAINTEXT://{address}{}", more.listeners());
         let dirs = format!("log.dirs={}", data.display());
         Self::spawn(address, data.clone(), move || {
             let mut command = Command::new(&program);
             command.arg("server");
             command.args(["--override", &listeners, "--override", &dirs]);
+            command.args(more.settings.iter().flat_map(|it| ["--override", it]));
+            command.envs(more.environment.iter().cloned());
             command
         })
     }
@@ -112,20 +142,21 @@ impl Broker {
         })
     }
 
-    /// Starts Apache Kafka with its defaults.
-    pub(crate) fn start_kafka(paths: &InteropPaths) -> Result<Self, Failure> {
+    /// Starts Apache Kafka.
+    pub(crate) fn start_kafka(paths: &InteropPaths, more: &Additions) -> Result<Self, Failure> {
         let failed = |error| Failure::Start("kafka".into(), error);
         let data = fresh_data_dir(paths, "kafka-data").map_err(failed)?;
         let (address, controller) = (address().map_err(failed)?, address().map_err(failed)?);
         let file = paths.installed().join("kafka.properties");
+        let (listeners, settings) = (more.listeners(), more.settings.join("\n"));
         let properties = format!(
             "process.roles=broker,controller\nnode.id=1\ncontroller.listener.names=CONTROLLER\n\
-             listeners=PLAINTEXT://{address},CONTROLLER://{controller}\n\
+             listeners=PLAINTEXT://{address},CONTROLLER://{controller}{listeners}\n\
              controller.quorum.bootstrap.servers={controller}\n\
              log.dirs={}\noffsets.topic.replication.factor=1\n\
              transaction.state.log.replication.factor=1\ntransaction.state.log.min.isr=1\n\
              share.coordinator.state.topic.replication.factor=1\n\
-             share.coordinator.state.topic.min.isr=1\n",
+             share.coordinator.state.topic.min.isr=1\n{settings}\n",
             data.display()
         );
         fs::write(&file, properties).map_err(failed)?;

@@ -126,6 +126,27 @@ fn examples(release: &str) -> Result<Vec<PathBuf>, Failure> {
     Ok(files)
 }
 
+/// The last released commit.
+pub(crate) const LAST_RELEASE: &str = RELEASES[RELEASES.len() - 1];
+
+/// Builds the broker of a released commit, and returns its executable. `None` for another name.
+pub(crate) fn build_release(release: &str) -> Result<Option<PathBuf>, Failure> {
+    if !RELEASES.contains(&release) {
+        return Ok(None);
+    }
+    let tree = extract(release)?;
+    let mut build = process::cargo();
+    build
+        .current_dir(&tree)
+        .args(["build", "--release", "--locked", "--package", "ottla"]);
+    // Full optimization would double the time, and tests nothing more.
+    build
+        .env("CARGO_PROFILE_RELEASE_LTO", "off")
+        .env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1");
+    process::run(build.env("CARGO_TARGET_DIR", tree.join("target")))?;
+    Ok(Some(tree.join("target/release/ottla")))
+}
+
 /// Extracts the tree of a release, and returns its root.
 fn extract(release: &str) -> Result<PathBuf, Failure> {
     let (tree, archive) = (work_dir().join(release), work_dir().join("release.tar"));

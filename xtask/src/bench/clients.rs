@@ -14,7 +14,7 @@ use std::{
 use super::rows::{Load, Producer};
 use crate::{
     paths::InteropPaths,
-    process::{Failure, cargo, root, run},
+    process::{Failure, apt_get, cargo, root, run},
 };
 
 /// The topic that every workload uses.
@@ -34,6 +34,7 @@ pub(super) struct Librdkafka {
     dir: PathBuf,
     /// The producer's `compression.codec`.
     codec: &'static str,
+    uses_tls: bool,
 }
 
 /// The broker that the client connects to.
@@ -52,16 +53,29 @@ impl Librdkafka {
         let dir = root().join("target").join("bench");
         let failed = |error| Failure::Start(dir.display().to_string(), error);
         fs::create_dir_all(&dir).map_err(failed)?;
-        let program = dir.join("rdkafka_performance");
-        let allocator = dir.join("mimalloc.o");
-        if program.exists() && allocator.exists() {
-            return Ok(Self {
-                program,
-                dir,
-                codec: "none",
-            });
+        let program = dir.join("rdkafka_performance-tls-zstd");
+        if !program.exists() {
+            Self::build(&dir, &program)?;
         }
-        let vendored = dir.join("sources");
+        Ok(Self {
+            program,
+            dir,
+            codec: "none",
+            uses_tls: false,
+        })
+    }
+
+    fn build(dir: &Path, program: &Path) -> Result<(), Failure> {
+        let failed = |error| Failure::Start(dir.display().to_string(), error);
+        if ["openssl/ssl.h", "zstd.h"]
+            .iter()
+            .any(|it| !Path::new("/usr/include").join(it).exists())
+        {
+            apt_get(&["libssl-dev", "libzstd-dev"])?;
+        }
+        let (vendored, allocator) = (dir.join("sources"), dir.join("mimalloc.o"));
+        // Objects of another configuration would be linked in.
+        let _ = fs::remove_dir_all(&vendored);
         run(cargo()
             .args(["vendor", "--quiet", "--locked", "--manifest-path"])
             .arg(root().join("xtask/bench/librdkafka/Cargo.toml"))
@@ -70,11 +84,15 @@ impl Librdkafka {
         let sources = vendored.join("rdkafka-sys").join("librdkafka");
         let quietly = |command: &mut Command| run(command.stdout(Stdio::null()));
         compile_allocator(&vendored.join("libmimalloc-sys"), &allocator)?;
-        let without = ["ssl", "gssapi", "curl", "zstd"].map(|what| format!("--disable-{what}"));
         quietly(
             Command::new("./configure")
                 .current_dir(&sources)
-                .args(without)
+                .args([
+                    "--enable-ssl",
+                    "--enable-zstd",
+                    "--disable-gssapi",
+                    "--disable-curl",
+                ])
                 .arg(format!("--LDFLAGS={}", allocator.display())),
         )?;
         let jobs = thread::available_parallelism().map_or(1, usize::from);
@@ -83,12 +101,15 @@ impl Librdkafka {
             make.current_dir(&sources).args(["-C", subdir, what]);
             quietly(make.arg(format!("-j{jobs}")))?;
         }
-        fs::copy(sources.join("examples/rdkafka_performance"), &program).map_err(failed)?;
-        Ok(Self {
-            program,
-            dir,
-            codec: "none",
-        })
+        fs::copy(sources.join("examples/rdkafka_performance"), program).map_err(failed)?;
+        Ok(())
+    }
+
+    pub(super) fn with_tls(&self, uses_tls: bool) -> Self {
+        Self {
+            uses_tls,
+            ..self.clone()
+        }
     }
 
     pub(super) fn with_codec(&self, codec: &'static str) -> Self {
@@ -225,6 +246,10 @@ impl Librdkafka {
         let mut command = Command::new("timeout");
         command.arg(TIMEOUT_SECONDS).arg(&self.program);
         command.args(mode).args(["-t", TOPIC]);
+        if self.uses_tls {
+            command.args(["-X", "security.protocol=ssl"]);
+            command.args(["-X", "enable.ssl.certificate.verification=false"]);
+        }
         match target {
             Target::Broker(address) => command.args(["-b", address]),
             Target::Mock => command.args(["-X", "test.mock.num.brokers=1"]),

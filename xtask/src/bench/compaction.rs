@@ -13,15 +13,24 @@ use crate::{
 };
 
 /// 1 GB of records, with a million keys.
-const RECORDS: u64 = 5_000_000;
+pub(super) const RECORDS: u64 = 5_000_000;
 
 impl Bench {
+    /// Runs an action of `compaction_bench.py` on a topic.
+    pub(super) fn compaction_script(
+        &self,
+        broker: &Broker,
+        [action, topic]: [&str; 2],
+        words: &[&str],
+    ) -> Result<String, Failure> {
+        let mut python = Command::new(self.paths.installed().join("venv/bin/python"));
+        python.arg(root().join("xtask/interop/python/compaction_bench.py"));
+        output(python.args([action, &broker.address, topic]).args(words))
+    }
+
     pub(super) fn compaction(&self, broker: &Broker, codec: &str) -> Result<Sample, Failure> {
-        let script = |action: &str, topic: &str, words: &[&str]| {
-            let mut python = Command::new(self.paths.installed().join("venv/bin/python"));
-            python.arg(root().join("xtask/interop/python/compaction_bench.py"));
-            output(python.args([action, &broker.address, topic]).args(words))
-        };
+        let script =
+            |action, topic, words: &[&str]| self.compaction_script(broker, [action, topic], words);
         let fill = |topic, records| {
             script(
                 "fill",

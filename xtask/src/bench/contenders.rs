@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::rows::{Row, Workload};
 use crate::{
-    broker::{self, Broker},
+    broker::{self, Additions, Broker},
     host::Host,
     paths::InteropPaths,
     process::Failure,
@@ -56,10 +56,20 @@ impl Contender {
     /// Starts a broker on an empty directory. `partitions` applies if the broker auto-creates
     /// topics.
     pub(super) fn start(self, paths: &InteropPaths, partitions: u32) -> Result<Broker, Failure> {
+        self.start_with(paths, partitions, &Additions::default())
+    }
+
+    /// Like [`Contender::start`]. klite ignores `more`.
+    pub(super) fn start_with(
+        self,
+        paths: &InteropPaths,
+        partitions: u32,
+        more: &Additions,
+    ) -> Result<Broker, Failure> {
         match self {
-            Self::Ottla => Broker::start(paths),
-            Self::Before => Broker::start_program(paths, before()?),
-            Self::Kafka | Self::SyncingKafka => Broker::start_kafka(paths),
+            Self::Ottla => Broker::start_program(paths, broker::binary(), more),
+            Self::Before => Broker::start_program(paths, before()?, more),
+            Self::Kafka | Self::SyncingKafka => Broker::start_kafka(paths, more),
             Self::Klite => Broker::start_klite(paths, &klite()?, partitions),
             Self::Spark => Err(Failure::Found("Spark is not a broker".into())),
         }

@@ -9,7 +9,10 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use super::protocol::{Connection, batch, produce_request};
+use super::{
+    latencies::Latencies,
+    protocol::{Connection, batch, produce_request},
+};
 
 /// The default of `max.in.flight.requests.per.connection`.
 const IN_FLIGHT_MAX: usize = 5;
@@ -26,6 +29,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A topic whose partitions all accept records.
 pub(super) struct Generator {
+    topic: &'static str,
     leaders: BTreeMap<String, Vec<i32>>,
     partitions: usize,
     record_bytes: usize,
@@ -47,12 +51,17 @@ fn in_parallel<T: Send, R: Send>(
 
 impl Generator {
     /// Writes a record to each partition, and retries until all of them have a leader.
-    pub(super) fn connect(address: &str, record_bytes: usize) -> io::Result<Self> {
+    pub(super) fn connect(
+        address: &str,
+        topic: &'static str,
+        record_bytes: usize,
+    ) -> io::Result<Self> {
         let start = Instant::now();
         let attempt = || {
-            let leaders = Connection::open(address)?.leaders()?;
+            let leaders = Connection::open(address, topic)?.leaders()?;
             let generator = Self {
                 partitions: leaders.values().map(Vec::len).sum(),
+                topic,
                 leaders,
                 record_bytes,
             };
@@ -103,8 +112,8 @@ impl Generator {
         let batch = self.batch(records);
         let written = in_parallel(&self.leaders, |(address, partitions)| {
             let batches: Vec<_> = partitions.iter().map(|it| (*it, &batch[..])).collect();
-            let request = produce_request(&batches);
-            let (mut connection, mut sent) = (Connection::open(address)?, 0);
+            let request = produce_request(self.topic, &batches);
+            let (mut connection, mut sent) = (Connection::open(address, self.topic)?, 0);
             while goes_on(sent) {
                 if sent >= IN_FLIGHT_MAX {
                     connection.receive_acknowledgement()?;
@@ -126,7 +135,7 @@ impl Generator {
         let start = Instant::now();
         let addresses = self.leaders.keys().cycle().take(FETCH_CONNECTIONS);
         let read = in_parallel(addresses, |address| {
-            let mut connection = Connection::open(address)?;
+            let mut connection = Connection::open(address, self.topic)?;
             let (mut offsets, mut records) = (vec![0; self.partitions], 0);
             while start.elapsed() < time {
                 records += connection.fetch(&mut offsets)?;
@@ -139,7 +148,7 @@ impl Generator {
     /// Reads the `stored` records of a single broker's topic once. Returns records per second.
     pub(super) fn read_once(&self, stored: u64) -> io::Result<f64> {
         let address = self.leaders.keys().next().ok_or(io::ErrorKind::NotFound)?;
-        let (mut connection, start) = (Connection::open(address)?, Instant::now());
+        let (mut connection, start) = (Connection::open(address, self.topic)?, Instant::now());
         let (mut offsets, mut records) = (vec![0; self.partitions], 0);
         while records < stored {
             records += connection.fetch(&mut offsets)?;
@@ -147,35 +156,44 @@ impl Generator {
         Ok(records as f64 / start.elapsed().as_secs_f64())
     }
 
-    /// Produces `rate` records a second, each to a random partition. Returns the sorted times from
-    /// when each record was due until its acknowledgement, in milliseconds.
-    pub(super) fn write_paced(&self, rate: u32, time: Duration) -> io::Result<Vec<f64>> {
+    /// Produces `rate` records a second, each to a random partition, while `goes_on` accepts the
+    /// time at which the next one is due.
+    pub(super) fn write_paced(
+        &self,
+        rate: u32,
+        goes_on: impl Fn(Duration) -> bool + Sync,
+    ) -> io::Result<Latencies> {
         let sizes = 1..=PACED_BATCH_RECORDS_MAX;
         let batches: Vec<_> = sizes.map(|records| self.batch(records)).collect();
         let start = Instant::now() + LINGER * 50;
         let latencies = in_parallel(&self.leaders, |(address, partitions)| {
-            let records = (0..(time.as_secs_f64() * f64::from(rate)) as u32).filter_map(|number| {
-                let hash = u64::from(number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-                let hash = (hash ^ hash >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33;
-                let partition = (hash % self.partitions as u64) as i32;
-                let due = start + Duration::from_secs(1) * number / rate;
-                partitions.contains(&partition).then_some((due, partition))
-            });
-            pace(Connection::open(address)?, records, &batches)
+            let records = (0..).map(|number| (number, Duration::from_secs(1) * number / rate));
+            let records = records
+                .take_while(|it| goes_on(it.1))
+                .filter_map(|(number, due)| {
+                    let hash = u64::from(number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+                    let hash = (hash ^ hash >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33;
+                    let partition = (hash % self.partitions as u64) as i32;
+                    partitions
+                        .contains(&partition)
+                        .then_some((start + due, partition))
+                });
+            pace(Connection::open(address, self.topic)?, records, &batches)
         });
-        let mut latencies = latencies?.concat();
-        latencies.sort_by(f64::total_cmp);
-        Ok(latencies)
+        let records = latencies?.into_iter().flatten();
+        Ok(records
+            .map(|(due, latency)| (due - start, latency))
+            .collect())
     }
 }
 
 /// Sends each record when it is due, or as soon after as a request may be sent. `batches[n]` has
-/// `n + 1` records.
+/// `n + 1` records. Returns when each record was due, and the time from then to its acknowledgement.
 fn pace(
     mut connection: Connection,
     records: impl Iterator<Item = (Instant, i32)>,
     batches: &[Vec<u8>],
-) -> io::Result<Vec<f64>> {
+) -> io::Result<Vec<(Instant, Duration)>> {
     let mut reader = connection.try_clone()?;
     let (sent, in_flight) = mpsc::channel::<Vec<Instant>>();
     let (release, permits) = mpsc::channel();
@@ -185,7 +203,7 @@ fn pace(
         for due in in_flight {
             reader.receive_acknowledgement()?;
             let now = Instant::now();
-            latencies.extend(due.iter().map(|due| (now - *due).as_secs_f64() * 1e3));
+            latencies.extend(due.iter().map(|due| (*due, now - *due)));
             let _ = release.send(());
         }
         Ok(latencies)
@@ -203,7 +221,7 @@ fn pace(
         }
         let counts = counts.into_iter();
         let request: Vec<_> = counts.map(|(it, n)| (it, &batches[n - 1][..])).collect();
-        connection.send(&produce_request(&request))?;
+        connection.send(&produce_request(connection.topic, &request))?;
         let _ = sent.send(due);
     }
     drop(sent);

@@ -154,6 +154,7 @@ fn sample(
         return Err(failed(&stdout));
     };
     Ok(Sample {
+        timeline: Vec::new(),
         figure: seconds * 1e3,
         also: Vec::new(),
         used: Usage::of(broker.pid()).since(before),

@@ -7,11 +7,14 @@
 //! acknowledges. Wall time on a shared machine is noisy, so only the ratios are meaningful. CI
 //! enforces operation counts instead of timings.
 //!
-//! [`warm`] has the default rows, and [`rows`] the others. [`usage`] measures resource use, and
+//! [`warm_rows`] has the rows that [`warm`] runs, and [`rows`] the others.
+//! [`usage`] measures resource use, and
 //! [`report`] formats the table.
 
 #![allow(clippy::print_stdout, reason = "the table is the command's output")]
 
+mod background;
+mod bucket;
 mod clients;
 mod cluster;
 mod compaction;
@@ -21,9 +24,11 @@ mod controller;
 mod generator;
 mod groups;
 mod history;
+mod latencies;
 mod loaders;
 mod machine;
 mod many_partitions;
+mod plot;
 mod power;
 mod profile;
 mod protocol;
@@ -34,6 +39,7 @@ mod stored;
 mod transactions;
 mod usage;
 mod warm;
+mod warm_rows;
 
 use std::{fs, path::PathBuf};
 
@@ -53,13 +59,14 @@ Runs the same workloads on Ottla and on other brokers in turn, and prints a tabl
   --pairs N       run each workload N times on each broker (3)
   --scale F       multiply the workload sizes by F, such as 0.1 for a quick run (1)
   --json FILE     write every sample to FILE
-  --write         save the table in target/side-by-side.md
+  --write         save the table in target/side-by-side.md, and the plot in target/latency.svg
   --profile       profile Ottla in each row with Linux's perf
   --list          print all rows
 ";
 
 /// The file that `--write` updates.
 const RESULTS_PAGE: &str = "target/side-by-side.md";
+const PLOT: &str = "target/latency.svg";
 
 #[derive(Debug, PartialEq)]
 struct Options {
@@ -99,6 +106,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         report.add(measured);
         if options.write {
             write_page(RESULTS_PAGE, &report.page())?;
+            let written = report
+                .plot()
+                .map_or(Ok(()), |it| fs::write(root().join(PLOT), it));
+            written.map_err(|error| Failure::Start(PLOT.into(), error))?;
         }
     }
     println!("\n{}", report.table());
@@ -120,7 +131,7 @@ fn write_page(file: &str, page: &str) -> Result<(), Failure> {
 fn parse(arguments: &[String]) -> Result<Options, Failure> {
     let mut options = Options {
         against: vec![Contender::Kafka],
-        rows: warm::ROWS.iter().collect(),
+        rows: rows::by_default().collect(),
         pairs: 3,
         scale: 1.0,
         json: None,
@@ -182,7 +193,7 @@ mod tests {
     fn default_is_the_warm_rows_against_kafka() {
         let options = parse(&[]).expect("no arguments are valid");
         assert_eq!(options.against, [Contender::Kafka]);
-        assert_eq!(options.rows.len(), warm::ROWS.len());
+        assert_eq!(options.rows.len(), warm_rows::ROWS.len() + 2);
         let line = "--against klite,kafka --rows produce-1k,start --pairs 2 --scale 0.5 --json f";
         let options = parse(&words(line)).expect("the input is valid");
         assert_eq!(options.against, [Contender::Klite, Contender::Kafka]);

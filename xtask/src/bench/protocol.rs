@@ -7,8 +7,6 @@ use std::{
     time::Duration,
 };
 
-use super::clients::TOPIC;
-
 /// A broker that takes longer for one response has failed.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The defaults of `fetch.max.bytes` and `max.partition.fetch.bytes`.
@@ -62,12 +60,12 @@ fn crc32c(bytes: &[u8]) -> u32 {
 }
 
 /// A framed request: `fields`, an array with the topic, and `rest`.
-fn request(api: [u8; 4], fields: &[u8], rest: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+fn request(topic: &str, api: [u8; 4], fields: &[u8], rest: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     // The length, then correlation id 0 and a null client id.
     let mut frame = [&[0; 4], &api[..], &[0; 4], &[0xff; 2], fields].concat();
     frame.extend(1_i32.to_be_bytes());
-    frame.extend((TOPIC.len() as i16).to_be_bytes());
-    frame.extend(TOPIC.as_bytes());
+    frame.extend((topic.len() as i16).to_be_bytes());
+    frame.extend(topic.as_bytes());
     rest(&mut frame);
     let len = frame.len() as u32 - 4;
     frame[..4].copy_from_slice(&len.to_be_bytes());
@@ -75,10 +73,10 @@ fn request(api: [u8; 4], fields: &[u8], rest: impl FnOnce(&mut Vec<u8>)) -> Vec<
 }
 
 /// A Produce request with acks=all and one batch for each listed partition.
-pub(super) fn produce_request(batches: &[(i32, &[u8])]) -> Vec<u8> {
+pub(super) fn produce_request(topic: &str, batches: &[(i32, &[u8])]) -> Vec<u8> {
     // No transactional id, acks, and a timeout.
     let fields = [&[0xff; 4][..], &30_000_i32.to_be_bytes()].concat();
-    request([0, 0, 0, 3], &fields, |frame| {
+    request(topic, [0, 0, 0, 3], &fields, |frame| {
         frame.extend((batches.len() as i32).to_be_bytes());
         for (partition, batch) in batches {
             frame.extend_from_slice(&partition.to_be_bytes());
@@ -125,25 +123,34 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// A connection to a broker.
+/// A connection to a broker, for one topic.
 pub(super) struct Connection {
+    pub(super) topic: &'static str,
     stream: TcpStream,
     buffer: Vec<u8>,
 }
 
 impl Connection {
-    pub(super) fn open(address: &str) -> io::Result<Self> {
+    pub(super) fn open(address: &str, topic: &'static str) -> io::Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         let buffer = Vec::new();
-        Ok(Self { stream, buffer })
+        Ok(Self {
+            topic,
+            stream,
+            buffer,
+        })
     }
 
     /// Another handle, for a second thread.
     pub(super) fn try_clone(&self) -> io::Result<Self> {
         let (stream, buffer) = (self.stream.try_clone()?, Vec::new());
-        Ok(Self { stream, buffer })
+        Ok(Self {
+            topic: self.topic,
+            stream,
+            buffer,
+        })
     }
 
     pub(super) fn send(&mut self, request: &[u8]) -> io::Result<()> {
@@ -177,7 +184,9 @@ impl Connection {
 
     /// The topic's partitions, by the address of their leader.
     pub(super) fn leaders(&mut self) -> io::Result<BTreeMap<String, Vec<i32>>> {
-        self.send(&request([0, 3, 0, 4], &[], |frame| frame.push(0)))?;
+        self.send(&request(self.topic, [0, 3, 0, 4], &[], |frame| {
+            frame.push(0)
+        }))?;
         let mut fields = self.receive()?;
         fields.take(4)?;
         let mut brokers = BTreeMap::new();
@@ -211,7 +220,7 @@ impl Connection {
         // A consumer, no wait, one byte at least, and `read_uncommitted`.
         let limits = [-1, 0, 1, FETCH_BYTES_MAX].map(i32::to_be_bytes).concat();
         let fields = [&limits[..], &[0]].concat();
-        self.send(&request([0, 1, 0, 4], &fields, |frame| {
+        self.send(&request(self.topic, [0, 1, 0, 4], &fields, |frame| {
             frame.extend((offsets.len() as i32).to_be_bytes());
             for (partition, offset) in (0_i32..).zip(&*offsets) {
                 frame.extend(partition.to_be_bytes());

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::{
     contenders::Contender,
+    plot,
     rows::{Row, Unit},
     usage::Usage,
 };
@@ -28,6 +29,9 @@ pub(super) struct Sample {
     pub(super) clients_cpu_seconds: f64,
     /// The broker's peak resident memory.
     pub(super) peak_mib: f64,
+    /// The highest latency in each second of a latency row, in milliseconds.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) timeline: Vec<f64>,
     /// The broker's profile, if profiling was enabled.
     #[serde(skip)]
     pub(super) profile: Option<String>,
@@ -274,6 +278,21 @@ impl Report {
         text
     }
 
+    /// Draws the latency rows, if there are any.
+    pub(super) fn plot(&self) -> Option<String> {
+        let panels = self.rows.iter().map(|row| {
+            let runs = row.columns.iter().flat_map(|column| {
+                column
+                    .samples
+                    .iter()
+                    .map(|it| (column.contender, &it.timeline[..]))
+            });
+            (row.id, Vec::from_iter(runs.filter(|it| !it.1.is_empty())))
+        });
+        let panels = Vec::from_iter(panels.filter(|it| !it.1.is_empty()));
+        (!panels.is_empty()).then(|| plot::svg(&panels))
+    }
+
     /// Formats every sample as JSON.
     pub(super) fn json(&self) -> String {
         serde_json::to_string_pretty(self).unwrap_or_default()
@@ -350,6 +369,7 @@ mod tests {
             },
             clients_cpu_seconds: 1.5,
             peak_mib: 60.4,
+            timeline: Vec::new(),
             profile: None,
         };
         Column {

@@ -2,7 +2,7 @@
 
 use super::{
     groups::GroupLoad,
-    warm::{self, WarmLoad},
+    warm_rows::{self, WarmLoad},
 };
 use crate::chaos::Client;
 
@@ -246,7 +246,15 @@ pub(super) fn of(id: &str) -> Option<&'static Row> {
 }
 
 pub(super) fn all() -> impl Iterator<Item = &'static Row> {
-    warm::ROWS.iter().chain(&ROWS)
+    warm_rows::ROWS.iter().chain(&ROWS)
+}
+
+/// The rows that run without `--rows`. All of them warm up their brokers.
+pub(super) fn by_default() -> impl Iterator<Item = &'static Row> {
+    let others = ["commit-64", "share-16"];
+    warm_rows::ROWS
+        .iter()
+        .chain(others.into_iter().filter_map(of))
 }
 
 /// Small records to one partition.

@@ -558,6 +558,7 @@ impl Sample {
             used: Usage::of(broker.pid()),
             clients_cpu_seconds: 0.0,
             peak_mib: peak_mib(broker.pid()),
+            timeline: Vec::new(),
             profile: None,
         }
     }

@@ -1,25 +1,30 @@
-//! The default rows. Their brokers stay up through a row, and Kafka first runs the row's load until
-//! its result is steady. Each run has a new topic.
+//! Runs the rows whose brokers stay up. Kafka first runs the row's load until its result is steady.
+//! Each run has a new topic.
 
 use std::{
     io,
     process::{self, Command, Stdio},
+    sync::atomic::{AtomicBool, Ordering},
     thread,
     time::{Duration, Instant},
 };
 
 use super::{
+    background::{self, Job},
+    bucket::{self, Bucket},
     clients::{TOPIC, Target},
     contenders::Contender,
     generator::Generator,
-    report::{Column, Measured, Sample},
-    rows::{Load, Producer, Row, Unit, Workload},
-    run::{Bench, Measurement, evict_from_page_cache},
+    latencies::Latencies,
+    report::{Column, Measured, Sample, median},
+    rows::{Load, Producer, Row},
+    run::{Bench, evict_from_page_cache},
     usage::{Usage, reset_peak},
+    warm_rows::{Variant, WarmLoad, Work},
 };
 use crate::{
-    broker::{Broker, program},
-    process::{Failure, run},
+    broker::{self, Broker, program},
+    process::{Failure, root, run},
 };
 
 const RUN_TIME: Duration = Duration::from_secs(10);
@@ -37,87 +42,18 @@ const LIBRDKAFKA_BYTES: usize = 2_000_000_000;
 /// Time for a broker to remove a deleted topic's files.
 const DELETION_TIME: Duration = Duration::from_millis(1500);
 
-/// A load with acks=all.
-#[derive(Debug, PartialEq)]
-pub(super) struct WarmLoad {
-    work: Work,
-    pub(super) partitions: u32,
-    bytes: usize,
-    nodes: usize,
-    /// Whether to add a column for Kafka with `flush.messages=1`.
-    compares_syncs: bool,
+/// One system's brokers.
+struct Started<'a> {
+    contender: Contender,
+    brokers: Vec<Broker>,
+    tls_address: Option<String>,
+    bucket: Option<&'a Bucket>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Work {
-    Write,
-    Read,
-    /// Evicts the topic from the page cache before each pass.
-    ColdRead,
-    /// With this `compression.codec`.
-    LibrdkafkaWrite(&'static str),
-    LibrdkafkaRead,
-    /// This many records a second.
-    Paced(u32),
-}
+/// A run's topic, and the number of records that it has been filled with.
+type Prepared = (Generator, u64);
 
-impl WarmLoad {
-    pub(super) fn unit(&self) -> Unit {
-        match self.work {
-            Work::Paced(_) => Unit::Milliseconds,
-            _ => Unit::RecordsPerSecond,
-        }
-    }
-
-    fn run_time(&self) -> Duration {
-        match self.work {
-            Work::Paced(_) => LATENCY_RUN_TIME,
-            _ => RUN_TIME,
-        }
-    }
-
-    /// Whether the broker and the generator get separate processors.
-    fn is_pinned(&self) -> bool {
-        matches!(self.work, Work::Write | Work::Read | Work::ColdRead) && self.nodes == 1
-    }
-}
-
-const fn row(
-    (id, name, target): (&'static str, &'static str, &'static str),
-    work: Work,
-    (bytes, partitions, nodes): (usize, u32, usize),
-    compares_syncs: bool,
-) -> Row {
-    let load = WarmLoad {
-        work,
-        partitions,
-        bytes,
-        nodes,
-        compares_syncs,
-    };
-    Row {
-        id,
-        name,
-        work: Workload::Warm(load),
-        target,
-    }
-}
-
-#[rustfmt::skip]
-pub(super) const ROWS: [Row; 12] = [
-    row(("write-1p", "write 100 B, 1 partition", "2x"), Work::Write, (100, 1, 1), false),
-    row(("write-16p", "write 1 KiB, 16 partitions", "2x"), Work::Write, (1024, 16, 1), false),
-    row(("write-1000p", "write 100 B, 1,000 partitions, 1 KB batches", "2x; 5x Kafka that syncs; 2.5 GB written/GB; 128 MiB"), Work::Write, (100, 1000, 1), true),
-    row(("read", "read 1 KiB, 16 partitions, from memory", "1.2x; CPU no higher"), Work::Read, (1024, 16, 1), false),
-    row(("read-cold", "the same from the device", "1.2x; CPU no higher"), Work::ColdRead, (1024, 16, 1), false),
-    row(("librdkafka-write", "librdkafka writes 1 KiB, 16 partitions", "1.1x; CPU 1/3"), Work::LibrdkafkaWrite("none"), (1024, 16, 1), false),
-    row(("librdkafka-lz4", "the same with lz4", "1.1x; CPU 1/2"), Work::LibrdkafkaWrite("lz4"), (1024, 16, 1), false),
-    row(("librdkafka-read", "librdkafka reads 1 KiB, 16 partitions", "1.1x"), Work::LibrdkafkaRead, (1024, 16, 1), false),
-    row(("replicated-100", "write 100 B, 12 partitions, 3 replicas", "1.5x"), Work::Write, (100, 12, 3), false),
-    row(("replicated-1k", "the same with 1 KiB", "1.5x"), Work::Write, (1024, 12, 3), false),
-    row(("latency", "publish p99 at 10,000 keyed records/s, 1 KiB, 16 partitions", "p99 no higher; p50 within 1 ms"), Work::Paced(10_000), (1024, 16, 1), true),
-    row(("latency-replicated", "the same at 5,000/s, 12 partitions, 3 replicas", "p99 1/5"), Work::Paced(5_000), (1024, 12, 3), false),
-];
+const DOWNLOAD: &str = "a plain parallel download";
 
 /// Restricts this process, and the processes that it starts from now on, to some processors.
 fn pin(first: usize, last: usize) -> Result<(), Failure> {
@@ -128,8 +64,23 @@ fn pin(first: usize, last: usize) -> Result<(), Failure> {
         .stdout(Stdio::null()))
 }
 
-fn failed(error: io::Error) -> Failure {
+pub(super) fn failed(error: io::Error) -> Failure {
     Failure::Start("the load generator".into(), error)
+}
+
+/// Runs `ottla topic WORDS`, with these topic keys.
+pub(super) fn change_topic(
+    broker: &Broker,
+    topic: &str,
+    words: &[&str],
+    keys: &[&str],
+) -> Result<(), Failure> {
+    let mut command = program();
+    command
+        .args(["topic", "--bootstrap-server", &broker.address])
+        .args(words);
+    command.args(keys.iter().flat_map(|it| ["-c", it]));
+    run(command.arg(topic).stdout(Stdio::null()))
 }
 
 impl Bench {
@@ -142,72 +93,117 @@ impl Bench {
     ) -> Result<Measured, Failure> {
         let last = thread::available_parallelism().map_or(1, usize::from) - 1;
         if !load.is_pinned() || last == 0 {
-            let started = self.start_all(load)?;
+            let bucket = load
+                .is_tiered()
+                .then(|| Bucket::start(&self.paths))
+                .transpose()?;
+            let started = self.start_all(load, bucket.as_ref())?;
             return self.run_pairs(row, load, &started, pairs);
         }
         pin(0, last - 1)?;
-        let started = self.start_all(load);
+        let started = self.start_all(load, None);
         pin(last, last)?;
         let measured = started.and_then(|started| self.run_pairs(row, load, &started, pairs));
         pin(0, last)?;
         measured
     }
 
-    fn start_all(&self, load: &WarmLoad) -> Result<Vec<(Contender, Vec<Broker>)>, Failure> {
-        let start = |contender: &Contender| match load.nodes {
-            1 => Ok(vec![contender.start(&self.paths, load.partitions)?]),
-            _ => contender.start_three(&self.paths, &[]),
+    fn start_all<'a>(
+        &self,
+        load: &WarmLoad,
+        bucket: Option<&'a Bucket>,
+    ) -> Result<Vec<Started<'a>>, Failure> {
+        let start = |(at, &contender): (usize, &Contender)| {
+            let mut more = bucket.map(|it| it.additions(at)).unwrap_or_default();
+            if load.variant == Variant::Tls {
+                let store = root().join("io/tests/stores/openssl.p12");
+                more.tls_address = Some(broker::address().map_err(failed)?);
+                more.settings
+                    .push(format!("ssl.keystore.location={}", store.display()));
+                more.settings.push("ssl.keystore.type=PKCS12".into());
+                more.settings.push("ssl.keystore.password=secret".into());
+            }
+            let brokers = match load.nodes {
+                1 => vec![contender.start_with(&self.paths, load.partitions, &more)?],
+                _ => contender.start_three(&self.paths, &[])?,
+            };
+            Ok(Started {
+                contender,
+                brokers,
+                tls_address: more.tls_address,
+                bucket,
+            })
         };
-        // klite cannot delete topics, or create them with a configuration.
-        let contenders = self.contenders.iter().filter(|it| **it != Contender::Klite);
-        contenders.map(|it| Ok((*it, start(it)?))).collect()
+        let can_run = |it: &&Contender| match it {
+            // klite cannot delete topics, or create them with a configuration.
+            Contender::Klite => false,
+            // Kafka's distribution has no plugin for a bucket.
+            Contender::Kafka => bucket.is_none(),
+            _ => true,
+        };
+        self.contenders
+            .iter()
+            .filter(can_run)
+            .enumerate()
+            .map(start)
+            .collect()
     }
 
     fn run_pairs(
         &self,
         row: &Row,
         load: &WarmLoad,
-        started: &[(Contender, Vec<Broker>)],
+        started: &[Started<'_>],
         pairs: usize,
     ) -> Result<Measured, Failure> {
         let mut columns = Vec::new();
-        for (contender, brokers) in started {
-            self.warm_up(*contender, brokers, load)?;
-            columns.push((Column::new(*contender), brokers));
-            if *contender == Contender::Kafka && load.compares_syncs {
-                columns.push((Column::new(Contender::SyncingKafka), brokers));
+        for system in started {
+            self.warm_up(system, load)?;
+            columns.push((Column::new(system.contender), system));
+            if system.contender == Contender::Kafka && load.variant == Variant::ComparesSyncs {
+                columns.push((Column::new(Contender::SyncingKafka), system));
             }
         }
-        let (time, mut profile) = (load.run_time().mul_f64(self.scale), None);
+        let time = match (load.work, load.background()) {
+            (Work::Paced(_), None) => LATENCY_RUN_TIME,
+            (Work::Paced(_), Some(_)) => LATENCY_RUN_TIME / 3,
+            _ => RUN_TIME,
+        };
+        let (time, mut profile, mut downloads) = (time.mul_f64(self.scale), None, Vec::new());
         for pair in 0..pairs {
             let mut order: Vec<_> = columns.iter_mut().collect();
             if pair % 2 == 1 {
                 order.reverse();
             }
-            for (column, brokers) in order {
-                let sample = self.run_once(column.contender, brokers, load, time)?;
+            for (column, system) in order {
+                let (sample, download) = self.run_once(column.contender, system, load, time)?;
                 column.samples.push(sample);
+                downloads.extend(download);
             }
         }
         if self.profiles_warm_rows {
-            let (contender, brokers) = &started[0];
-            let sample = (self.profiling()).run_once(*contender, brokers, load, time / 3)?;
-            profile = sample.profile;
+            let system = &started[0];
+            profile = self
+                .profiling()
+                .run_once(system.contender, system, load, time / 3)?
+                .0
+                .profile;
         }
         let columns = columns.into_iter().map(|(column, _)| column).collect();
-        let mut measured = Measured::new(row, columns, Vec::new(), Some(1e9));
+        let alone = (!downloads.is_empty()).then(|| (DOWNLOAD, median(downloads)));
+        let mut measured = Measured::new(row, columns, Vec::from_iter(alone), Some(1e9));
         measured.profile = profile;
         Ok(measured)
     }
 
-    fn warm_up(&self, who: Contender, brokers: &[Broker], load: &WarmLoad) -> Result<(), Failure> {
-        let time = WARM_UP_RUN_TIME.mul_f64(self.scale);
+    fn warm_up(&self, system: &Started<'_>, load: &WarmLoad) -> Result<(), Failure> {
+        let (who, time) = (system.contender, WARM_UP_RUN_TIME.mul_f64(self.scale));
         if who != Contender::Kafka {
-            return self.run_once(who, brokers, load, time / 4).map(drop);
+            return self.run_once(who, system, load, time / 4).map(drop);
         }
         let mut previous = 0.0;
         for count in 1..=*WARM_UP_RUNS.end() {
-            let figure = self.run_once(who, brokers, load, time)?.figure;
+            let figure = self.run_once(who, system, load, time)?.0.figure;
             let gain = load.unit().times_better(figure, previous);
             if WARM_UP_RUNS.contains(&count) && gain < STEADY_FACTOR {
                 break;
@@ -217,79 +213,75 @@ impl Bench {
         Ok(())
     }
 
-    /// One run on a new topic. The sample's resource use is that for 1 GB of records.
+    /// One run on a new topic. The sample's resource use is that for 1 GB of records. After a read
+    /// from a bucket, it also returns the records per second of a plain download.
     fn run_once(
         &self,
         contender: Contender,
-        brokers: &[Broker],
+        system: &Started<'_>,
         load: &WarmLoad,
         time: Duration,
-    ) -> Result<Sample, Failure> {
-        let address = &brokers[0].address;
-        let topic = |words: &[&str]| {
-            let mut command = program();
-            command.args(["topic", "--bootstrap-server", address]);
-            run(command.args(words).arg(TOPIC).stdout(Stdio::null()))
-        };
-        let (partitions, nodes) = (load.partitions.to_string(), load.nodes.to_string());
-        let mut create = vec!["create", "-p", &partitions, "-r", &nodes];
-        create.extend(["-c", "file.delete.delay.ms=0"]);
-        if contender == Contender::SyncingKafka {
-            create.extend(["-c", "flush.messages=1"]);
-        }
-        if matches!(load.work, Work::Paced(_)) {
-            create.extend(["-c", LATENCY_SEGMENT_BYTES]);
-        }
-        topic(&create)?;
-        let generator = Generator::connect(address, load.bytes).map_err(failed)?;
-        let stored = match load.work {
-            Work::Read | Work::ColdRead | Work::LibrdkafkaRead => {
-                generator.fill(READ_BYTES).map_err(failed)?
-            }
-            _ => 0,
-        };
-        if matches!(load.work, Work::Read | Work::LibrdkafkaRead) {
-            // With direct I/O, Ottla caches records only when they are read a second time.
-            (0..2).try_for_each(|_| generator.read_once(stored).map(drop).map_err(failed))?;
-        }
+    ) -> Result<(Sample, Option<f64>), Failure> {
+        let (brokers, broker) = (&system.brokers, &system.brokers[0]);
+        let prepared = prepare_topic(contender, broker, load)?;
+        let job = load
+            .background()
+            .map(|it| it.prepare(self, broker))
+            .transpose()?;
         // Dirty pages of an earlier run would delay this one's syncs.
         rustix::fs::sync();
         brokers.iter().for_each(|broker| reset_peak(broker.pid()));
-        let (own, mut records) = (Usage::of(process::id()), 0);
+        let (own, mut records, mut timeline) = (Usage::of(process::id()), 0, Vec::new());
         let mut sample = self.measure_usage(brokers, || {
-            let measurement;
-            (records, measurement) = self.apply(load, (&generator, &brokers[0]), stored, time)?;
-            Ok(measurement)
+            if let Work::Paced(rate) = load.work {
+                let latencies = measure_latency(&prepared.0, rate, job, time)?;
+                (records, timeline) = (latencies.records(), latencies.timeline());
+                return Ok(latencies.measurement());
+            }
+            let taken;
+            (records, taken) = self.apply(load, system, &prepared, time)?;
+            Ok((records as f64 / taken.as_secs_f64()).into())
         })?;
         sample.clients_cpu_seconds += Usage::of(process::id()).since(own).cpu_seconds;
         let gigabytes = records as f64 * load.bytes as f64 / 1e9;
         sample.clients_cpu_seconds /= gigabytes;
         sample.used.cpu_seconds /= gigabytes;
         sample.used.written_bytes /= gigabytes;
-        topic(&["delete"])?;
+        sample.timeline = timeline;
+        let bucket = system.bucket.filter(|_| load.work == Work::RemoteRead);
+        let download = bucket.map(Bucket::download_rate).transpose()?;
+        change_topic(broker, TOPIC, &["delete"], &[])?;
+        if load
+            .background()
+            .is_some_and(background::Background::has_topic)
+        {
+            change_topic(broker, background::TOPIC, &["delete"], &[])?;
+        }
         thread::sleep(DELETION_TIME);
-        Ok(sample)
+        Ok((sample, download.map(|it| it / load.bytes as f64)))
     }
 
-    /// Applies the load for at least `time`. Returns the number of records and the result.
+    /// Applies the load at full rate for at least `time`. Returns the records and their time.
     fn apply(
         &self,
         load: &WarmLoad,
-        (generator, broker): (&Generator, &Broker),
-        stored: u64,
+        system: &Started<'_>,
+        (generator, stored): &Prepared,
         time: Duration,
-    ) -> Result<(u64, Measurement), Failure> {
-        let address = &broker.address;
-        let (records, time) = match load.work {
-            Work::Write => generator.write_for(time).map_err(failed)?,
-            Work::Read => generator.read_for(time).map_err(failed)?,
-            Work::ColdRead => repeat(time, stored, || {
+    ) -> Result<(u64, Duration), Failure> {
+        let broker = &system.brokers[0];
+        let address = system.tls_address.as_ref().unwrap_or(&broker.address);
+        let client = self.librdkafka.with_tls(system.tls_address.is_some());
+        match load.work {
+            Work::Write | Work::Paced(_) => generator.write_for(time).map_err(failed),
+            Work::Read => generator.read_for(time).map_err(failed),
+            Work::ColdRead | Work::RemoteRead => repeat(time, *stored, || {
                 evict_from_page_cache(&broker.data).map_err(failed)?;
-                generator.read_once(stored).map_err(failed)
-            })?,
-            Work::LibrdkafkaRead => repeat(time, stored, || {
-                self.librdkafka.read_all(address, load.partitions, stored)
-            })?,
+                generator.read_once(*stored).map_err(failed)
+            }),
+            Work::LibrdkafkaRead => repeat(time, *stored, || {
+                client.read_all(address, load.partitions, *stored)
+            }),
             Work::LibrdkafkaWrite(codec) => {
                 let write = Load {
                     partitions: load.partitions,
@@ -298,20 +290,73 @@ impl Bench {
                     acks: "-1",
                     producer: Producer::Sticky,
                 };
-                let client = self.librdkafka.with_codec(codec);
+                let client = client.with_codec(codec);
                 repeat(time, write.records, || {
                     client.produce(Target::Broker(address), &write, write.records)
-                })?
+                })
             }
-            Work::Paced(rate) => {
-                let latencies = generator.write_paced(rate, time).map_err(failed)?;
-                let also = [("p50", 0.5), ("p99.9", 0.999), ("max", 1.0)];
-                let measurement = Measurement::quantiles(&latencies, 0.99, &also);
-                return Ok((latencies.len() as u64, measurement));
-            }
-        };
-        Ok((records, (records as f64 / time.as_secs_f64()).into()))
+        }
     }
+}
+
+/// Creates the topic of a run, and fills it if the run reads.
+fn prepare_topic(
+    contender: Contender,
+    broker: &Broker,
+    load: &WarmLoad,
+) -> Result<Prepared, Failure> {
+    let (partitions, nodes) = (load.partitions.to_string(), load.nodes.to_string());
+    let mut keys = vec!["file.delete.delay.ms=0"];
+    keys.extend((contender == Contender::SyncingKafka).then_some("flush.messages=1"));
+    keys.extend(match load.work {
+        Work::Paced(_) => Some(LATENCY_SEGMENT_BYTES),
+        Work::RemoteRead => Some(background::SEGMENT_BYTES),
+        _ => None,
+    });
+    change_topic(
+        broker,
+        TOPIC,
+        &["create", "-p", &partitions, "-r", &nodes],
+        &keys,
+    )?;
+    let generator = Generator::connect(&broker.address, TOPIC, load.bytes).map_err(failed)?;
+    let stored = match load.work {
+        Work::Write | Work::LibrdkafkaWrite(_) | Work::Paced(_) => 0,
+        _ => generator.fill(READ_BYTES).map_err(failed)?,
+    };
+    if matches!(load.work, Work::Read | Work::LibrdkafkaRead) {
+        // With direct I/O, Ottla caches records only when they are read a second time.
+        (0..2).try_for_each(|_| generator.read_once(stored).map(drop).map_err(failed))?;
+    } else if load.work == Work::RemoteRead {
+        change_topic(broker, TOPIC, &["alter"], &bucket::TIERED)?;
+        bucket::wait_for_uploads(broker, TOPIC)?;
+    }
+    Ok((generator, stored))
+}
+
+/// Produces at `rate` for `time`, or else while `job` runs.
+fn measure_latency(
+    generator: &Generator,
+    rate: u32,
+    job: Option<Job<'_>>,
+    time: Duration,
+) -> Result<Latencies, Failure> {
+    let Some(job) = job else {
+        return generator
+            .write_paced(rate, |due| due < time)
+            .map_err(failed);
+    };
+    let is_done = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let producer =
+            scope.spawn(|| generator.write_paced(rate, |_| !is_done.load(Ordering::Relaxed)));
+        let done = job(time);
+        is_done.store(true, Ordering::Relaxed);
+        let latencies = producer
+            .join()
+            .map_err(|_| Failure::Found("the generator panicked".into()))?;
+        done.and(latencies.map_err(failed))
+    })
 }
 
 /// Runs a client that moves `records` and reports its rate, until `time` has passed. Returns the

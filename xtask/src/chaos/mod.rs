@@ -34,7 +34,7 @@ use self::{
     node::{Address, Node},
 };
 use crate::{
-    broker,
+    broker, compat,
     host::{Host, Lan},
     paths::InteropPaths,
     process::{Failure, cargo, root, run},
@@ -46,8 +46,8 @@ const USAGE: &str = "usage: cargo xtask chaos [--time SECONDS] [--records N] [--
   --records N      instead, run until N records are produced at the maximum rate
   --rate N         records per second for each of the two producers (5000)
   --seed N         seed of the fault sequence
-  --upgrade FILE   start on this executable of an earlier release; one node is upgraded before
-                   every other fault
+  --upgrade FILE   start on this executable of an earlier release, or build a released commit;
+                   one node is upgraded before every other fault
 
 usage: cargo xtask chaos --scenario FILE [OPTION...]
   --against kafka       also run the scenario on Apache Kafka
@@ -93,7 +93,8 @@ impl Options {
                 return Err(Failure::Usage(USAGE));
             };
             if name == "--upgrade" {
-                let file = fs::canonicalize(value)
+                let file = compat::build_release(value)?
+                    .map_or_else(|| fs::canonicalize(value), Ok)
                     .map_err(|error| Failure::Start(value.clone(), error))?;
                 options.upgrade = Some(file);
                 continue;
