@@ -149,6 +149,11 @@ pub const READ_AHEAD_BYTES_MAX: usize = 17 << 20;
 /// threads.
 pub const BLOCKING_THREADS_MAX: usize = 32;
 
+/// Threads for syncs. A partition has one sync in flight, which waits for another partition's only
+/// beyond this number. The file system commits concurrent syncs together.
+#[doc(hidden)]
+pub const SYNC_THREADS_MAX: usize = 512;
+
 /// Recovery threads for each unit of `num.recovery.threads.per.data.dir`. After a crash each thread
 /// mostly waits for the device.
 pub const RECOVERY_THREADS_PER_UNIT: usize = 4;

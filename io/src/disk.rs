@@ -101,6 +101,10 @@ pub trait Disk: Clone + Send + Sync + 'static {
     /// Total size in bytes of the file system of `path`, or `u64::MAX` if it reports no size.
     fn total_space(&self, path: &Path) -> impl Future<Output = Result<u64>> + Send;
 
+    /// Hints that records are being appended, so that a client may wait for any of the next syncs.
+    /// The backend then makes none of them wait for the data of other files.
+    fn expect_appends(&self) {}
+
     /// How many files and connections this process may have open at once.
     fn open_files_max(&self) -> usize {
         // The usual default of `RLIMIT_NOFILE`.
@@ -170,12 +174,6 @@ pub trait File: Clone + Send + Sync + 'static {
 
     /// Makes all completed writes to this file durable, its length included.
     fn sync_data(&self) -> impl Future<Output = Result<()>> + Send;
-
-    /// Like [`File::sync_data`], for appends that a client may be waiting for. The backend does not
-    /// make it wait for the syncs of other files.
-    fn sync_appends(&self) -> impl Future<Output = Result<()>> + Send {
-        self.sync_data()
-    }
 
     /// Like [`File::write_at`] followed by [`File::sync_data`], with the lowest latency that the
     /// backend has. Meant for whole blocks that are not read again soon.

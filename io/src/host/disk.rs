@@ -78,6 +78,12 @@ impl Disk for HostDisk {
         opened.map_ok(HostFile)
     }
 
+    fn expect_appends(&self) {
+        if let Either::Left(real) = &self.0 {
+            real.expect_appends();
+        }
+    }
+
     fn open_files_max(&self) -> usize {
         match &self.0 {
             Either::Left(real) => real.open_files_max(),
@@ -99,7 +105,6 @@ impl File for HostFile {
         fn read_at(at: u64, len: usize) -> Bytes;
         fn write_at(at: u64, pieces: Vec<Bytes>) -> ();
         fn sync_data() -> ();
-        fn sync_appends() -> ();
         fn write_durably(at: u64, bytes: Bytes) -> ();
         fn truncate(len: u64) -> ();
         fn len() -> u64;

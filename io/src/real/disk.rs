@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 use super::{
     file::{self, RealFile},
     os::os,
-    sync::RealSyncs,
+    sync::{Activity, RealSyncs},
 };
 use crate::disk::{Disk, Entry, OpenMode};
 
@@ -49,6 +49,7 @@ struct Shared {
     files: Arc<file::Shared>,
     /// The sync scheduler of each file system, by device number.
     syncs: Mutex<BTreeMap<u64, Arc<RealSyncs>>>,
+    activity: Arc<Activity>,
 }
 
 impl RealDisk {
@@ -57,6 +58,7 @@ impl RealDisk {
             direct_io_enabled: AtomicBool::new(true),
             files: Arc::default(),
             syncs: Mutex::default(),
+            activity: Arc::default(),
         };
         Self {
             runtime,
@@ -81,7 +83,11 @@ impl RealDisk {
         let mut syncs = syncs.unwrap_or_else(PoisonError::into_inner);
         let new = || {
             let dir = path.parent().and_then(|dir| StdFile::open(dir).ok());
-            Arc::new(RealSyncs::new(self.runtime.clone(), dir))
+            Arc::new(RealSyncs::new(
+                self.runtime.clone(),
+                dir,
+                Arc::clone(&self.shared.activity),
+            ))
         };
         Arc::clone(syncs.entry(device).or_insert_with(new))
     }
@@ -138,6 +144,10 @@ impl Disk for RealDisk {
     async fn create_dir_all(&self, path: &Path) -> Result<()> {
         let path = path.to_owned();
         blocking(&self.runtime, move || fs::create_dir_all(path)).await
+    }
+
+    fn expect_appends(&self) {
+        self.shared.activity.on_append();
     }
 
     async fn sync_dir(&self, path: &Path) -> Result<()> {

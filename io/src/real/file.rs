@@ -305,14 +305,6 @@ impl File for RealFile {
         written.map_err(with_plain_kind)
     }
 
-    async fn sync_appends(&self) -> Result<()> {
-        self.file.write_back.on_sync();
-        self.file
-            .syncs
-            .sync_appends(Arc::clone(&self.file.file))
-            .await
-    }
-
     async fn sync_data(&self) -> Result<()> {
         self.file.write_back.on_sync();
         let synced = self
@@ -325,7 +317,6 @@ impl File for RealFile {
 
     /// Bypasses the page cache, and waits for no other sync.
     async fn write_durably(&self, at: u64, bytes: Bytes) -> Result<()> {
-        self.file.syncs.on_append();
         self.invalidate_from(at);
         let file = Arc::clone(&self.file);
         blocking(&self.runtime, move || {

@@ -1,23 +1,26 @@
 //! Connects the sync scheduler ([`crate::syncs`]) to `fsync`, `fdatasync` and `syncfs`.
 //!
-//! | state | a sync of appends | any other sync |
-//! | --- | --- | --- |
-//! | quiet | starts at once, and ends this state | is queued; many become one `syncfs` |
-//! | busy, until [`QUIET_AFTER`] without appends | starts at once | starts at once |
+//! | state | a sync |
+//! | --- | --- |
+//! | quiet | is queued; many become one `syncfs` |
+//! | busy, until [`QUIET_AFTER`] without appends | starts at once, on a thread of its own |
 //!
-//! Each of the two kinds has its own [`THREADS_MAX`] threads, so appends wait for no other kind.
+//! Syncs have their own pool of threads, so no read and no write of the journal waits for one.
 
 use std::{
     fs::File as StdFile,
     io::{Error, Result},
     ops::Range,
-    sync::{Arc, Mutex},
+    sync::{Arc, LazyLock, Mutex},
     time::{Duration, Instant},
 };
 
 use futures_util::FutureExt;
-use ottla_core::limits::BLOCKING_THREADS_MAX;
-use tokio::{runtime::Handle, sync::Semaphore};
+use ottla_core::limits::{BLOCKING_THREADS_MAX, SYNC_THREADS_MAX};
+use tokio::{
+    runtime::{Builder, Handle, Runtime},
+    sync::Semaphore,
+};
 
 use super::{disk::blocking, os::os};
 use crate::{
@@ -28,8 +31,15 @@ use crate::{
 /// The time without appends after which no producer is expected to wait for the device.
 const QUIET_AFTER: Duration = Duration::from_secs(1);
 
-/// The concurrent syncs of one kind. The file system commits them together.
-const THREADS_MAX: usize = BLOCKING_THREADS_MAX / 4;
+/// A runtime of which only the blocking threads are used. They start on demand and end when idle.
+static THREADS: LazyLock<Option<Runtime>> = LazyLock::new(|| {
+    let mut builder = Builder::new_current_thread();
+    builder
+        .thread_name("ottla-sync")
+        .max_blocking_threads(SYNC_THREADS_MAX)
+        .build()
+        .ok()
+});
 
 /// The concurrent write-backs. They block only while the device's queue is full.
 const WRITE_BACKS_MAX: usize = BLOCKING_THREADS_MAX / 8;
@@ -54,11 +64,15 @@ pub(super) struct Mount {
     activity: Arc<Activity>,
 }
 
-/// When appends were last synced.
+/// When records were last appended.
 #[derive(Debug, Default)]
-struct Activity(Mutex<Option<Instant>>);
+pub(super) struct Activity(Mutex<Option<Instant>>);
 
 impl Activity {
+    pub(super) fn on_append(&self) {
+        *lock(&self.0) = Some(Instant::now());
+    }
+
     fn is_busy(&self) -> bool {
         lock(&self.0).is_some_and(|last| last.elapsed() < QUIET_AFTER)
     }
@@ -99,17 +113,14 @@ pub(super) struct RealSyncs {
     runtime: Handle,
     syncs: Arc<Syncs<Mount>>,
     activity: Arc<Activity>,
-    append_threads: Semaphore,
-    other_threads: Semaphore,
     write_back_threads: Arc<Semaphore>,
 }
 
 impl RealSyncs {
     /// Creates the scheduler for the file system that contains `dir`. Files are synced individually
     /// if `dir` is `None` or `syncfs` is unreliable there.
-    pub(super) fn new(runtime: Handle, dir: Option<StdFile>) -> Self {
+    pub(super) fn new(runtime: Handle, dir: Option<StdFile>, activity: Arc<Activity>) -> Self {
         let dir = dir.filter(|dir| os().can_sync_file_system(dir));
-        let activity = Arc::<Activity>::default();
         let mount = Mount {
             dir,
             activity: Arc::clone(&activity),
@@ -118,15 +129,8 @@ impl RealSyncs {
             runtime,
             syncs: Arc::new(Syncs::new(mount, SYNCFS_THRESHOLD)),
             activity,
-            append_threads: Semaphore::new(THREADS_MAX),
-            other_threads: Semaphore::new(THREADS_MAX),
             write_back_threads: Arc::new(Semaphore::new(WRITE_BACKS_MAX)),
         }
-    }
-
-    /// Notes that appends are being made durable.
-    pub(super) fn on_append(&self) {
-        *lock(&self.activity.0) = Some(Instant::now());
     }
 
     /// Starts to write a range to the device. If that is behind, the file's next sync does it.
@@ -139,29 +143,22 @@ impl RealSyncs {
         }
     }
 
-    /// Makes a file's appends durable.
-    pub(super) async fn sync_appends(&self, file: Arc<StdFile>) -> Result<()> {
-        self.on_append();
-        let _thread = self.append_threads.acquire().await;
-        blocking(&self.runtime, move || file.sync_data()).await
-    }
-
     /// Makes a file's data durable, and also all of its metadata if `with_metadata` is set.
     pub(super) async fn sync(&self, file: Arc<StdFile>, with_metadata: bool) -> Result<()> {
         let target = SyncTarget {
             file,
             with_metadata,
         };
+        let threads = THREADS.as_ref().map_or(&self.runtime, Runtime::handle);
         if self.activity.is_busy() {
-            let _thread = self.other_threads.acquire().await;
-            return blocking(&self.runtime, move || target.sync()).await;
+            return blocking(threads, move || target.sync()).await;
         }
         let PendingSync { answer, begins } = self.syncs.submit(target);
         if begins {
             let syncs = Arc::clone(&self.syncs);
             // The future blocks this thread instead of suspending, so one poll completes it.
             let work = move || syncs.work().now_or_never();
-            drop(self.runtime.spawn_blocking(work));
+            drop(threads.spawn_blocking(work));
         }
         answer
             .await
@@ -174,13 +171,28 @@ mod tests {
     use super::*;
     use crate::real::run;
 
+    /// Blocks `count` threads of a pool until the returned senders are dropped.
+    fn stall(pool: &Handle, count: usize) -> Vec<std::sync::mpsc::Sender<()>> {
+        let stall = |_| {
+            let (sender, receiver) = std::sync::mpsc::channel();
+            drop(pool.spawn_blocking(move || receiver.recv()));
+            sender
+        };
+        (0..count).map(stall).collect()
+    }
+
     #[test]
-    fn appends_are_synced_while_other_syncs_occupy_all_their_threads() {
-        run(|_| async {
-            let syncs = RealSyncs::new(Handle::current(), None);
-            let _stalled = syncs.other_threads.acquire_many(THREADS_MAX as u32).await;
-            let file = Arc::new(tempfile::tempfile().unwrap());
-            syncs.sync_appends(file).await.unwrap();
+    fn stalled_syncs_delay_neither_another_sync_nor_a_durable_write() {
+        use crate::{Disk, File, Io, OpenMode};
+        let dir = tempfile::tempdir().unwrap();
+        run(|io| async move {
+            let (disk, path) = (io.disk(), dir.path().join("file"));
+            let file = disk.open(&path, OpenMode::Create).await.unwrap();
+            let _syncs = stall(THREADS.as_ref().unwrap().handle(), 4 * BLOCKING_THREADS_MAX);
+            file.write_durably(0, "frame".into()).await.unwrap();
+            let _reads = stall(&Handle::current(), BLOCKING_THREADS_MAX);
+            disk.expect_appends();
+            file.sync_data().await.unwrap();
         })
         .unwrap();
     }

@@ -160,6 +160,11 @@ impl EffectExecutor {
         effects: &mut VecDeque<(EffectId, Effect)>,
         flush: FlushPolicy,
     ) {
+        // An append also waits for the syncs of a roll before it, and of the journal's token.
+        let is_append = |it: &Effect| matches!(it, Effect::Write { file, .. } if matches!(file, FileName::Log(_)));
+        if effects.iter().any(|(_, effect)| is_append(effect)) {
+            location.expect_appends();
+        }
         let (release, job) = (|| location.begin_release(), || location.next_journal_job());
         let (change, sync) = self.queue.start(effects, release, job);
         if let Some(change) = change {
@@ -437,7 +442,7 @@ impl<I: Io> LogLocation<I> {
 
     /// Syncs a file. A missing file is ignored.
     pub(super) async fn sync_file(&self, name: FileName) -> io::Result<()> {
-        self.files.sync((self.number, &self.dir), name, false).await
+        self.files.sync((self.number, &self.dir), name).await
     }
 
     async fn write(&self, name: FileName, at: u64, pieces: Vec<Bytes>) -> io::Result<()> {

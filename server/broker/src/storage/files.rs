@@ -24,7 +24,7 @@ type Handle<I> = <<I as Io>::Disk as Disk>::File;
 
 /// Serializes the removal of deleted files. Freeing a large file is slow and occupies one of the
 /// few blocking threads ([`BLOCKING_THREADS_MAX`](ottla_core::limits::BLOCKING_THREADS_MAX)).
-/// Removing all files of a large topic at once would block the syncs of all other partitions.
+/// Removing all files of a large topic at once would block the disk calls of all other partitions.
 pub(super) type RemovalLock = Arc<tokio::sync::Mutex<()>>;
 
 /// A cache of open files with clock eviction. A use only sets a flag, because there is one for
@@ -132,12 +132,10 @@ impl<I: Io> OpenFiles<I> {
     }
 
     /// Syncs a file, through the handle of its first unsynced write. A missing file is ignored.
-    /// `is_awaited` says whether a producer may be waiting for it.
     pub(super) async fn sync(
         &self,
         (partition, dir): (u64, &Path),
         name: FileName,
-        is_awaited: bool,
     ) -> io::Result<()> {
         let key = (partition, name);
         let unsynced = self.state().unsynced.get(&key).cloned();
@@ -148,10 +146,7 @@ impl<I: Io> OpenFiles<I> {
                 opened => (opened?, 0),
             },
         };
-        let synced = match is_awaited {
-            true => file.sync_appends().await,
-            false => file.sync_data().await,
-        };
+        let synced = file.sync_data().await;
         let mut state = self.state();
         if state
             .unsynced
@@ -293,7 +288,7 @@ mod tests {
             let open: Vec<_> = files.state().files.keys().map(|it| it.0).collect();
             assert_eq!(open, [0, 1, 2, 9]);
             files.invalidate_all(0);
-            files.sync((1, &dir), log, true).await.unwrap();
+            files.sync((1, &dir), log).await.unwrap();
             files.forget(2, log);
             assert!(files.state().unsynced.keys().eq([&(0, log)]));
             files
@@ -301,7 +296,7 @@ mod tests {
                 .sync_errors
                 .insert((5, log), io::Error::other("write-back"));
             files.invalidate_all(5);
-            assert!(files.sync((5, &dir), log, true).await.is_err());
+            assert!(files.sync((5, &dir), log).await.is_err());
         };
         ottla_io::real::run(test).unwrap();
     }

@@ -329,21 +329,25 @@ impl<I: Io> LogLocation<I> {
             marks::SYNCED_IN_JOURNAL.reach();
             return Ok(());
         }
+        self.expect_appends();
+        self.sync_segment(segment).await
+    }
+
+    /// See [`Disk::expect_appends`].
+    pub(super) fn expect_appends(&self) {
         // The metadata log is never idle, and must not keep the creation of many partitions from
         // sharing one sync.
-        self.sync_segment_for(segment, !self.is_metadata).await
+        if !self.is_metadata {
+            self.io.disk().expect_appends();
+        }
     }
 
     /// Syncs a segment's own file.
     pub(super) async fn sync_segment(&self, segment: i64) -> io::Result<()> {
-        self.sync_segment_for(segment, false).await
-    }
-
-    async fn sync_segment_for(&self, segment: i64, is_awaited: bool) -> io::Result<()> {
         let journal = &self.journal;
         (journal.state().machine).begin_segment_sync(self.number, segment);
         let (partition, name) = ((self.number, &*self.dir), FileName::Log(segment));
-        let synced = self.files.sync(partition, name, is_awaited).await;
+        let synced = self.files.sync(partition, name).await;
         (journal.state().machine).end_segment_sync(self.number, segment, synced.is_ok());
         synced
     }

@@ -22,6 +22,8 @@ mod faults;
 mod identity;
 mod journal;
 mod moves;
+mod stalled_io;
+mod stalls;
 
 const TOPIC: Uuid = Uuid::from_parts(7, 7);
 
