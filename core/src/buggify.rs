@@ -43,6 +43,7 @@ points! {
     TINY_WRITE_BUFFER = "tiny-write-buffer": "A partition makes appends wait once 300 bytes are unwritten.",
     REPEATED_ALTER_PARTITION = "repeated-alter-partition": "A leader discards the AlterPartition response and retries.",
     REPEATED_FETCH = "repeated-fetch": "A follower discards a partition's fetch response and retries.",
+    EARLY_GATHERING = "early-gathering": "A partition gathers an append in memory although few partitions use the journal.",
     EARLY_FETCH_TIMEOUT = "early-fetch-timeout": "A node treats a responding quorum leader as unreachable.",
     EARLY_RESIGNATION = "early-resignation": "The quorum leader hands over to another voter.",
 }

@@ -392,6 +392,33 @@ pub const JOURNAL_BYTES_MAX: u64 = 1 << 30;
 /// as a sync of the segment.
 pub const JOURNAL_APPEND_BYTES_MAX: usize = 64 << 10;
 
+/// The segments that are synced at once to free a journal's space. The file system commits them
+/// together; more would only take threads.
+#[doc(hidden)]
+pub const JOURNAL_FLUSHES_MAX: usize = 64;
+
+/// The most that a partition gathers in memory for one write to its segment. It is below the size
+/// at which a write may bypass the page cache.
+#[doc(hidden)]
+pub const TAIL_BYTES_MAX: usize = 60 << 10;
+
+/// The largest append that is gathered. A larger one would share its write with few others.
+#[doc(hidden)]
+pub const TAIL_APPEND_BYTES_MAX: usize = 16 << 10;
+
+/// How long a segment's file may lack a gathered append, which other programs do not see.
+#[doc(hidden)]
+pub const TAIL_AGE_MAX: core::time::Duration = core::time::Duration::from_secs(1);
+
+/// The disk space that is allocated at a time for gathered appends.
+#[doc(hidden)]
+pub const TAIL_ALLOCATION_BYTES: u64 = 128 << 10;
+
+/// Appends are gathered while this many partitions have entries in the journal. With fewer, the
+/// writes to the segments cost less than those to the journal.
+#[doc(hidden)]
+pub const GATHERING_PARTITIONS_MIN: usize = 8;
+
 /// The largest journal frame. One is written while the next fills, so a journal holds twice this
 /// much memory. A write that does not fit is synced in its segment.
 pub const JOURNAL_FRAME_BYTES_MAX: usize = 4 << 20;

@@ -100,6 +100,8 @@ marks! {
         SYNC_SHARED: "one sync covers several waiting appends",
         SYNCED_IN_JOURNAL: "a write to the journal replaces the sync of a segment",
         JOURNAL_SPACE_REUSED: "a segment is synced so that the journal can reuse its space",
+        APPEND_GATHERED: "an append stays in memory and in the journal, for a later write to its segment",
+        READ_FROM_TAIL: "a read returns appends that are not yet in the segment's file",
         JOURNAL_FULL: "the journal rejects an entry because both halves are in use",
         JOURNAL_REPLAYED: "recovery writes journal entries to a segment",
         SYNC_IN_ROUND: "the periodic sync covers records that no request waits for",

@@ -184,6 +184,14 @@ pub trait File: Clone + Send + Sync + 'static {
         }
     }
 
+    /// Takes the disk space for `len` bytes at position `at`, so that a write there succeeds even
+    /// if the disk has filled meanwhile. The file's length does not change. A truncation undoes it.
+    #[doc(hidden)]
+    fn allocate(&self, at: u64, len: u64) -> impl Future<Output = Result<()>> + Send {
+        let _ = (at, len);
+        std::future::ready(Err(std::io::ErrorKind::Unsupported.into()))
+    }
+
     /// Truncates the file to `len` bytes, or extends it with zeros.
     fn truncate(&self, len: u64) -> impl Future<Output = Result<()>> + Send;
 

@@ -1,7 +1,7 @@
 //! The journal of a log directory: one durable write for the small appends of many partitions.
 //!
-//! A partition writes its segment as always, to the page cache. A small write is also copied into
-//! the journal. The partition's sync then waits for the journal instead of the segment file, and
+//! A partition appends to its segment in the page cache, or in a [`tail`]. A small append is copied
+//! into the journal. The partition's sync then waits for the journal instead of the segment, and
 //! the segment is synced much later, before the journal reuses that space. Recovery first replays
 //! the journal into the segment. Whenever the journal cannot help (a large write, no space, an
 //! error), the partition syncs its segment, so nothing waits for journal space.
@@ -40,6 +40,8 @@ pub mod queue;
 #[doc(hidden)]
 pub mod recovery;
 mod ring;
+#[doc(hidden)]
+pub mod tail;
 #[cfg(test)]
 mod tests;
 
@@ -61,13 +63,16 @@ use self::{
     pacing::Pacing,
     ring::{FrameId, Lap, Ring},
 };
-use crate::{limits::JOURNAL_APPEND_BYTES_MAX, marks};
+use crate::{
+    limits::{GATHERING_PARTITIONS_MIN, JOURNAL_APPEND_BYTES_MAX},
+    marks,
+};
 
 /// Identifies an open partition to the journal.
 pub type PartitionId = u64;
 
-/// The journal's state machine. A partition has at most one sync, job or release in flight, and its
-/// writes may overlap those.
+/// The journal's state machine. A partition has at most one sync, job or release in flight. Its
+/// writes may overlap those, and a wait for frames may overlap a [`Job::Flush`].
 #[derive(Debug)]
 pub struct Journal {
     ring: Ring,
@@ -133,6 +138,9 @@ pub enum Job {
     Acquire,
     /// Sync the segment with this base offset, so that the journal can reuse its space.
     Flush(i64),
+    /// Write a [`tail`] that has reached its age.
+    #[doc(hidden)]
+    WriteTail,
 }
 
 /// What must happen before a partition's files change other than by an append.
@@ -205,6 +213,7 @@ impl Journal {
 
     /// Forgets a partition that needs no entry any more.
     pub fn remove(&mut self, partition: PartitionId) {
+        self.pacing.on_freed(partition);
         match self.partitions.remove(&partition) {
             Some(State::Unrestored | State::Lost) => self.unrestored -= 1,
             Some(State::Active(mut active) | State::Releasing(mut active)) => {
@@ -257,12 +266,44 @@ impl Journal {
         wakeups
     }
 
+    /// Whether every write to a segment since its last sync began has an entry.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn covers(&self, partition: PartitionId, segment: i64) -> bool {
+        let state = self.partitions.get(&partition);
+        matches!(state, Some(State::Active(it)) if it.segment == segment && !it.has_gap)
+    }
+
+    /// Whether enough partitions use the journal for a [`tail`] to pay off.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_crowded(&self) -> bool {
+        self.pins[0] + self.pins[1] >= GATHERING_PARTITIONS_MIN
+    }
+
+    /// Whether a partition needs a replay. A sync of its segment proves nothing then.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_held(&self, partition: PartitionId) -> bool {
+        matches!(self.partitions.get(&partition), Some(State::Unrestored))
+    }
+
+    /// The partitions that have a new [`Job::Flush`]. Call this after each sync of a segment.
+    #[doc(hidden)]
+    pub fn next_flushes(&mut self) -> &[PartitionId] {
+        let needs_sync = |partition| {
+            let state = self.partitions.get(&partition);
+            state.is_some_and(|it| it.needs_lap_before(self.ring.lap))
+        };
+        self.pacing.advance(self.ring.lap_progress(), needs_sync)
+    }
+
     /// Begins a new lap if that is necessary and possible. Returns whether an entry may be added.
     fn make_space(&mut self, to_flush: &mut Vec<PartitionId>) -> bool {
         if self.unrestored > 0 {
             return false;
         }
-        self.pacing.advance(self.ring.lap_progress(), to_flush);
+        to_flush.extend(self.next_flushes());
         if !self.ring.is_at_end_of_lap() {
             return true;
         }
@@ -361,19 +402,37 @@ impl Journal {
         self.report(sample, "SyncBegun");
     }
 
-    /// Reports the result of that sync.
+    /// Reports that the sync of a [`Job::Flush`] starts. It acknowledges nothing, so the writes so
+    /// far still need their frames. No other sync of the segment may start before it ends.
+    #[doc(hidden)]
+    pub fn begin_flush(&mut self, partition: PartitionId) {
+        let sample = self.sample(partition);
+        if let Some(State::Active(active)) = self.partitions.get_mut(&partition) {
+            active.next_pinned = None;
+        }
+        self.report(sample, "SyncBegun");
+    }
+
+    /// Reports the result of either sync.
     pub fn end_segment_sync(&mut self, partition: PartitionId, segment: i64, is_durable: bool) {
         let sample = self.sample(partition);
         match self.partitions.get_mut(&partition) {
             Some(State::Active(active) | State::Releasing(active)) if active.segment == segment => {
                 match is_durable {
-                    true => active.pin(active.next_pinned, &mut self.pins),
+                    true => {
+                        active.unsynced = active.next_pinned.and(active.unsynced);
+                        active.pin(active.next_pinned, &mut self.pins);
+                    }
                     // The kernel may have dropped the pages, and will not write them again.
                     false => self.hold(partition),
                 }
             }
             Some(State::Eligible { .. }) if !is_durable => self.remove(partition),
             _ => {}
+        }
+        let state = self.partitions.get(&partition);
+        if !state.is_some_and(|it| it.needs_lap_before(self.ring.lap)) {
+            self.pacing.on_freed(partition);
         }
         self.report(sample, "SyncEnded");
     }
@@ -393,10 +452,7 @@ impl Journal {
                 self.report(sample, "Acquire");
                 Some(Job::Acquire)
             }
-            State::Active(active)
-                if active.pinned.is_some_and(|lap| lap < self.ring.lap)
-                    && self.pacing.is_due(partition) =>
-            {
+            State::Active(active) if self.pacing.is_due(partition) => {
                 marks::JOURNAL_SPACE_REUSED.reach();
                 Some(Job::Flush(active.segment))
             }
@@ -479,6 +535,12 @@ pub struct ScanStart(FrameId);
 pub struct Wait {
     first: FrameId,
     last: FrameId,
+}
+
+impl State {
+    fn needs_lap_before(&self, lap: Lap) -> bool {
+        matches!(self, Self::Active(it) if it.pinned.is_some_and(|it| it < lap))
+    }
 }
 
 impl Active {

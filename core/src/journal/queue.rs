@@ -13,7 +13,8 @@
 //! | any other | no | yes | a release starts |
 //! | any other | no | no | it starts |
 //!
-//! A release and a [`Job`] count as syncs, and a job starts before the waiting ones.
+//! A release and a [`Job`] count as syncs, and a job starts before the waiting ones. Syncs of
+//! appends overlap a [background](SyncWork::is_background) job, so that no producer waits for that.
 
 use alloc::{collections::VecDeque, vec::Vec};
 
@@ -62,6 +63,14 @@ pub enum SyncWork<Id> {
     Release,
 }
 
+impl<Id> SyncWork<Id> {
+    /// Whether this only moves appends that the journal has to their segment.
+    #[must_use]
+    pub fn is_background(&self) -> bool {
+        matches!(self, Self::Job(Job::Flush(_) | Job::WriteTail))
+    }
+}
+
 /// Syncs that run together.
 #[derive(Debug, Default)]
 pub struct Syncs {
@@ -101,6 +110,7 @@ impl Syncs {
 pub struct EffectQueue<Id> {
     is_changing: bool,
     is_syncing: bool,
+    has_background: bool,
     waiting: Option<(Id, Syncs)>,
 }
 
@@ -109,17 +119,19 @@ impl<Id: Copy> EffectQueue<Id> {
     pub const IDLE: Self = Self {
         is_changing: false,
         is_syncing: false,
+        has_background: false,
         waiting: None,
     };
 
     /// Whether nothing runs or waits.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        !self.is_changing && !self.is_syncing && self.waiting.is_none()
+        !self.is_changing && !self.is_syncing && !self.has_background && self.waiting.is_none()
     }
 
     /// Takes from `effects` what starts now. The closures are the [`Journal`](super::Journal)'s
-    /// methods, so that a write during a sync does not need the journal's lock.
+    /// methods, so that a write during a sync does not need the journal's lock. After a background
+    /// job has started, call this again for the waiting syncs.
     pub fn start(
         &mut self,
         effects: &mut VecDeque<(Id, Effect)>,
@@ -136,6 +148,7 @@ impl<Id: Copy> EffectQueue<Id> {
                     effects.pop_front();
                 }
                 Effect::Write { .. } => change = Some(gather(id, effects)),
+                _ if self.has_background => break,
                 _ if self.is_syncing || self.waiting.is_some() => break,
                 _ if needs_release(effect) && begin_release() != Release::Done => {
                     return (None, self.start_sync(|_| Some(SyncWork::Release)));
@@ -144,7 +157,10 @@ impl<Id: Copy> EffectQueue<Id> {
             }
             self.is_changing = change.is_some();
         }
-        let next = |it: &mut Self| next_job().map(SyncWork::Job).or_else(|| it.take_waiting());
+        let next = |it: &mut Self| {
+            let job = (!it.has_background).then(next_job).flatten();
+            job.map(SyncWork::Job).or_else(|| it.next_waiting())
+        };
         (change, self.start_sync(next))
     }
 
@@ -155,7 +171,7 @@ impl<Id: Copy> EffectQueue<Id> {
     ) -> Option<SyncWork<Id>> {
         self.start_sync(|it| match it.is_idle() {
             true => (begin_release() != Release::Done).then_some(SyncWork::Release),
-            false => it.take_waiting(),
+            false => it.next_waiting(),
         })
     }
 
@@ -165,7 +181,13 @@ impl<Id: Copy> EffectQueue<Id> {
         self.is_changing = false;
     }
 
-    /// Reports the end of the [`SyncWork`].
+    /// Reports the end of the background job.
+    pub fn on_background_ended(&mut self) {
+        debug_assert!(self.has_background, "no background job was running");
+        self.has_background = false;
+    }
+
+    /// Reports the end of any other [`SyncWork`].
     pub fn on_synced(&mut self) {
         debug_assert!(self.is_syncing, "no sync was running");
         self.is_syncing = false;
@@ -174,6 +196,15 @@ impl<Id: Copy> EffectQueue<Id> {
     /// Removes the syncs that have not started.
     pub fn take_waiting(&mut self) -> Option<SyncWork<Id>> {
         self.waiting.take().map(|(id, it)| SyncWork::Syncs(id, it))
+    }
+
+    /// A release waits for the background job, after whose failure it needs a replay.
+    fn next_waiting(&mut self) -> Option<SyncWork<Id>> {
+        let releases = self.waiting.as_ref()?.1.has_directory;
+        match releases && self.has_background {
+            true => None,
+            false => self.take_waiting(),
+        }
     }
 
     fn add_sync(&mut self, id: Id, effect: &Effect) {
@@ -193,7 +224,10 @@ impl<Id: Copy> EffectQueue<Id> {
         if self.is_syncing {
             return None;
         }
-        next(self).inspect(|_| self.is_syncing = true)
+        next(self).inspect(|work| match work.is_background() {
+            true => self.has_background = true,
+            false => self.is_syncing = true,
+        })
     }
 }
 
@@ -310,6 +344,30 @@ mod tests {
                 }
             }
             prop_assert!(incomplete.is_empty() && queue.is_idle());
+        }
+    }
+
+    #[test]
+    fn only_appends_and_their_syncs_overlap_a_background_job() {
+        for (kind, overlaps) in [
+            (0, false),
+            (1, false),
+            (2, false),
+            (3, false),
+            (4, true),
+            (7, true),
+        ] {
+            let (mut queue, mut effects) = (EffectQueue::IDLE, VecDeque::new());
+            let (release, job) = (|| Release::Done, || Some(Job::Flush(0)));
+            assert!(queue.start(&mut effects, release, job).1.is_some());
+            effects.push_back((0, effect(kind)));
+            let (change, sync) = queue.start(&mut effects, release, job);
+            assert!(!sync.as_ref().is_some_and(SyncWork::is_background));
+            assert_eq!(change.is_some() || sync.is_some(), overlaps, "{kind}");
+            assert!(queue.prepare_pause(release).is_none() && !queue.is_idle());
+            queue.on_background_ended();
+            let (change, sync) = queue.start(&mut effects, release, || None);
+            assert_eq!(change.is_some() || sync.is_some(), !overlaps, "{kind}");
         }
     }
 }

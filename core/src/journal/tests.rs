@@ -17,12 +17,16 @@ struct Segment {
     acknowledged: usize,
     token: Option<Token>,
     running: Option<Running>,
+    /// The length that a running [`Job::Flush`] makes durable.
+    flushing: Option<usize>,
 }
 
 #[derive(Clone, Copy)]
 enum Running {
     Wait(Wait, usize),
     SegmentSync(usize),
+    /// A segment sync that waits for the flush.
+    AfterFlush,
     Acquire,
 }
 
@@ -31,6 +35,7 @@ enum Op {
     Write(usize, usize),
     Begin(usize),
     End(usize, bool),
+    EndFlush(usize, bool),
     Truncate(usize),
     TakeFrame,
     EndFrame(bool),
@@ -97,7 +102,9 @@ impl Model {
             }
             Op::Begin(index) if self.segments[index].running.is_none() => self.begin(index),
             Op::End(index, succeeds) => self.end(index, succeeds),
+            Op::EndFlush(index, succeeds) => self.end_flush(index, succeeds),
             Op::Truncate(index) if self.segments[index].running.is_none() => {
+                self.end_flush(index, true);
                 self.release(index);
                 let segment = &mut self.segments[index];
                 segment.acknowledged /= 2;
@@ -138,10 +145,15 @@ impl Model {
 
     fn begin(&mut self, index: usize) {
         let (id, len) = (index as u64, self.segments[index].cached.len());
-        self.segments[index].running = Some(match self.journal.next_job(id) {
+        let is_flushing = self.segments[index].flushing.is_some();
+        let job = (!is_flushing).then(|| self.journal.next_job(id)).flatten();
+        if let Some(Job::Flush(_)) = job {
+            self.journal.begin_flush(id);
+            self.segments[index].flushing = Some(len);
+        }
+        self.segments[index].running = Some(match job {
             Some(Job::Acquire) => Running::Acquire,
-            Some(Job::Flush(_)) => self.segment_sync(index),
-            None => match self.journal.begin_wait(id, 0) {
+            _ => match self.journal.begin_wait(id, 0) {
                 Some(wait) => Running::Wait(wait, len),
                 None => self.segment_sync(index),
             },
@@ -149,8 +161,25 @@ impl Model {
     }
 
     fn segment_sync(&mut self, index: usize) -> Running {
+        if self.segments[index].flushing.is_some() {
+            return Running::AfterFlush;
+        }
         self.journal.begin_segment_sync(index as u64, 0);
         Running::SegmentSync(self.segments[index].cached.len())
+    }
+
+    fn end_flush(&mut self, index: usize, succeeds: bool) {
+        let segment = &mut self.segments[index];
+        let Some(len) = segment.flushing.take() else {
+            return;
+        };
+        self.journal.end_segment_sync(index as u64, 0, succeeds);
+        if succeeds {
+            segment.durable = segment.cached[..len].to_vec();
+        } else {
+            segment.running = None;
+            self.release(index);
+        }
     }
 
     fn end(&mut self, index: usize, succeeds: bool) {
@@ -165,6 +194,9 @@ impl Model {
                 Some(true) => segment.acknowledged = len,
                 Some(false) => self.segments[index].running = Some(self.segment_sync(index)),
             },
+            Some(Running::AfterFlush) => {
+                self.segments[index].running = Some(self.segment_sync(index));
+            }
             Some(Running::SegmentSync(len)) => {
                 self.journal.end_segment_sync(id, 0, succeeds);
                 match succeeds {
@@ -203,6 +235,7 @@ fn op() -> impl Strategy<Value = Op> {
         1 => index().prop_map(|index| Op::Write(index, 5000)),
         20 => index().prop_map(Op::Begin),
         20 => (index(), mostly()).prop_map(|(index, succeeds)| Op::End(index, succeeds)),
+        6 => (index(), mostly()).prop_map(|(index, succeeds)| Op::EndFlush(index, succeeds)),
         1 => index().prop_map(Op::Truncate),
         15 => Just(Op::TakeFrame),
         15 => proptest::bool::weighted(0.8).prop_map(Op::EndFrame),
@@ -330,6 +363,7 @@ fn a_full_journal_resumes_once_its_segments_are_synced() {
             Op::TakeFrame,
             Op::EndFrame(true),
             Op::End(index, true),
+            Op::EndFlush(index, true),
         ] {
             model.apply(&op);
         }

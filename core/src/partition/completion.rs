@@ -171,6 +171,14 @@ impl Partition {
         }
     }
 
+    /// Whether the writes that start now may stay in memory, in a [`tail`](crate::journal::tail).
+    /// What acks=1 acknowledges must survive a crash of the process, as it does in Kafka.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_gather_writes(&self) -> bool {
+        self.config.flush == FlushPolicy::Synced && !self.waiters.awaits_write()
+    }
+
     /// Whether a producer, a consumer or this follower's next fetch is waiting for a sync.
     pub(super) fn has_sync_waiter(&self) -> bool {
         self.fetch_loop.awaits_sync() || self.waiters.awaits_high_watermark()

@@ -35,6 +35,11 @@ impl Waiters {
         }
     }
 
+    /// Whether an acks=1 append waits for its write.
+    pub(super) fn awaits_write(&self) -> bool {
+        !self.writes.is_empty()
+    }
+
     /// Offsets normally increase, but a duplicate has those of the original.
     pub(super) fn add_append(&mut self, acks: Acks, from: Ticket, appended: Appended) {
         let waiting = self.appends(acks);

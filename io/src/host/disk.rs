@@ -106,6 +106,7 @@ impl File for HostFile {
         fn write_at(at: u64, pieces: Vec<Bytes>) -> ();
         fn sync_data() -> ();
         fn write_durably(at: u64, bytes: Bytes) -> ();
+        fn allocate(at: u64, len: u64) -> ();
         fn truncate(len: u64) -> ();
         fn len() -> u64;
     }

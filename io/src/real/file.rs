@@ -329,6 +329,11 @@ impl File for RealFile {
         .await
     }
 
+    async fn allocate(&self, at: u64, len: u64) -> Result<()> {
+        self.blocking(move |file| os().allocate(file, at, len))
+            .await
+    }
+
     async fn truncate(&self, len: u64) -> Result<()> {
         self.invalidate_from(len);
         self.blocking(move |file| file.set_len(len)).await

@@ -31,12 +31,16 @@ use crate::{
 /// The time without appends after which no producer is expected to wait for the device.
 const QUIET_AFTER: Duration = Duration::from_secs(1);
 
+/// Idle threads get work in turn, so a longer time would keep all threads of a burst alive.
+const THREAD_IDLE_MAX: Duration = Duration::from_millis(30);
+
 /// A runtime of which only the blocking threads are used. They start on demand and end when idle.
 static THREADS: LazyLock<Option<Runtime>> = LazyLock::new(|| {
     let mut builder = Builder::new_current_thread();
     builder
         .thread_name("ottla-sync")
         .max_blocking_threads(SYNC_THREADS_MAX)
+        .thread_keep_alive(THREAD_IDLE_MAX)
         .build()
         .ok()
 });

@@ -244,13 +244,17 @@ impl DiskState {
     pub(super) fn dir_contents(&self, name: &str) -> BTreeMap<String, Vec<u8>> {
         let directories = |inode: &u64| self.directory(*inode).ok();
         let parents = self.inodes.keys().filter_map(directories);
-        let dirs = parents.filter_map(|it| directories(it.cached.get(name)?));
-        let files = dirs.flat_map(|dir| &dir.cached);
-        let contents = files.filter_map(|(name, inode)| match self.inodes.get(inode)? {
-            Inode::File(file) => Some((name.clone(), file.cached.clone())),
-            Inode::Directory(_) => None,
+        let dirs = parents.filter_map(|it| it.cached.get(name));
+        let files = dirs.flat_map(|dir| {
+            let files = directories(dir).into_iter().flat_map(|it| &it.cached);
+            files.filter_map(|(name, inode)| {
+                Some((
+                    name.clone(),
+                    self.with_tail(*dir, name, *inode)?.into_owned(),
+                ))
+            })
         });
-        contents.collect()
+        files.collect()
     }
 
     /// The cached contents of a file, or an empty slice if it does not exist.
@@ -267,20 +271,23 @@ impl DiskState {
     pub(super) fn visit_segments(&self, dir: &str, from: i64, mut visit: impl FnMut(&[u8])) {
         let roots = self.subdirectories(ROOT).into_iter();
         let mut found = roots.filter_map(|(_, root)| {
-            let inode = self.directory(root).ok()?.cached.get(dir)?;
-            self.directory(*inode).ok()
+            let inode = *self.directory(root).ok()?.cached.get(dir)?;
+            Some((inode, self.directory(inode).ok()?))
         });
-        let files = found.next().into_iter().flat_map(|found| &found.cached);
+        let Some((dir, found)) = found.next() else {
+            return;
+        };
+        let files = found.cached.iter();
         let segments = files.filter_map(|(name, inode)| match FileName::parse(name) {
-            Some((FileName::Log(base), None)) => Some((base, *inode)),
+            Some((FileName::Log(base), None)) => Some((base, (name, *inode))),
             _ => None,
         });
-        let segments: BTreeMap<i64, u64> = segments.collect();
+        let segments: BTreeMap<i64, _> = segments.collect();
         let first = segments.range(..=from).next_back();
         let first = first.map_or(from, |(base, _)| *base);
-        for inode in segments.range(first..).map(|(_, inode)| inode) {
-            if let Some(Inode::File(file)) = self.inodes.get(inode) {
-                visit(&file.cached);
+        for (_, (name, inode)) in segments.range(first..) {
+            if let Some(bytes) = self.with_tail(dir, name, *inode) {
+                visit(&bytes);
             }
         }
     }

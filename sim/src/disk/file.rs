@@ -182,6 +182,14 @@ impl File for SimFile {
         self.disk().sync(SyncTarget::File(self.open.inode)).await
     }
 
+    async fn allocate(&self, at: u64, len: u64) -> Result<()> {
+        let (disk, inode) = (self.disk(), self.open.inode);
+        disk.perform("allocate", Cost::Memory, |state| {
+            state.allocate(inode, at + len)
+        })
+        .await
+    }
+
     async fn truncate(&self, len: u64) -> Result<()> {
         if !self.writable {
             return of_kind(ErrorKind::InvalidInput);

@@ -66,6 +66,8 @@ pub(super) struct FileImages {
     pub(super) unsynced: Vec<(u64, Change)>,
     pub(super) opens: u32,
     pub(super) is_linked: bool,
+    /// A full disk rejects no write below this position. The space counts as used once written.
+    pub(super) allocated: u64,
     /// Data from this position on has not been read since the last power loss, so it is not cached.
     pub(super) cold_from: Option<u64>,
     /// The bytes that a process reads instead of what it wrote. The checks still see the latter.
@@ -264,9 +266,25 @@ impl DiskState {
         bytes.into()
     }
 
+    /// The free space that a file needs to reach `end`.
+    fn growth(&mut self, inode: u64, end: u64) -> u64 {
+        let allocated = self.file(inode).map_or(0, |it| it.allocated);
+        end.saturating_sub(self.len(inode).max(allocated))
+    }
+
+    pub(super) fn allocate(&mut self, inode: u64, end: u64) -> Result<()> {
+        if self.growth(inode, end) > self.free() {
+            return of_kind(ErrorKind::StorageFull);
+        }
+        if let Some(file) = self.file(inode) {
+            file.allocated = file.allocated.max(end);
+        }
+        Ok(())
+    }
+
     /// Returns the number of bytes written and the result. A full disk may accept a partial write.
     pub(super) fn write(&mut self, inode: u64, at: u64, bytes: Bytes) -> (usize, Result<()>) {
-        let growth = (at + bytes.len() as u64).saturating_sub(self.len(inode));
+        let growth = self.growth(inode, at + bytes.len() as u64);
         let free = self.free();
         let mut bytes = bytes;
         let mut result = Ok(());
@@ -305,6 +323,9 @@ impl DiskState {
 
     /// Extending a file creates a hole, which takes no space until it is written.
     pub(super) fn truncate(&mut self, inode: u64, len: u64) {
+        if let Some(file) = self.file(inode) {
+            file.allocated = 0;
+        }
         self.change(inode, Change::Truncate { len });
     }
 

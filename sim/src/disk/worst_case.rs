@@ -2,6 +2,7 @@
 //! queries changes the disk or draws a random number.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
 };
@@ -198,6 +199,24 @@ impl DiskState {
             bytes,
             journal: self.safe_journal(dir),
         })
+    }
+
+    /// A file's cached contents. If it is a segment with space for gathered appends, these follow
+    /// as far as the journal has them durably.
+    pub(super) fn with_tail(&self, dir: u64, name: &str, inode: u64) -> Option<Cow<'_, [u8]>> {
+        let Inode::File(file) = self.inodes.get(&inode)? else {
+            return None;
+        };
+        let mut bytes = Cow::Borrowed(&file.cached[..]);
+        if file.allocated > bytes.len() as u64
+            && let Some(base) = base_offset(name)
+            && let Some((entries, journal, token)) = self.safe_journal(dir)
+        {
+            while let Some(entry) = entries.at(journal, (token, base, bytes.len() as u64)) {
+                bytes.to_mut().extend_from_slice(entry);
+            }
+        }
+        Some(bytes)
     }
 
     /// The operation number of the oldest write to a segment that a power loss may lose.

@@ -87,6 +87,7 @@ pub(super) static STORAGE: Focus = Focus {
         &marks::INDEX_REBUILT,
         &marks::JOURNAL_REPLAYED,
         &marks::JOURNAL_SPACE_REUSED,
+        &marks::APPEND_GATHERED,
         &marks::SEGMENT_FULL,
         &marks::SEGMENT_DELETED_BELOW_START,
         &marks::WRITE_TAKEN_BACK,
@@ -98,6 +99,7 @@ pub(super) static STORAGE: Focus = Focus {
         &buggify::LATE_FETCH_READ,
         &buggify::LATE_SEGMENT_SWAP,
         &buggify::LATE_JOURNAL_FRAME,
+        &buggify::EARLY_GATHERING,
         &buggify::TINY_WRITE_BUFFER,
     ],
 };

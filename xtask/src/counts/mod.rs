@@ -70,9 +70,9 @@ impl Unit {
             Self::Instructions => 10.0,
             Self::BytesCopied => 5.0,
             Self::SystemCalls => 30.0,
-            // Reported but not enforced. The scheduler decides whether a thread is still polling
-            // when work arrives or must be woken (13 to 19 calls for the same binary).
-            Self::HandOvers => f64::INFINITY,
+            // The scheduler decides whether a thread is still polling when work arrives or must be
+            // woken (13 to 19 calls for the same binary).
+            Self::HandOvers => 100.0,
             // These vary with the machine. Their group enforces a ratio and a fixed limit.
             Self::BrokerInstructions | Self::ResidentBytes => f64::INFINITY,
             Self::Allocations | Self::BytesAllocated | Self::DiskOperations | Self::DiskBytes => {

@@ -344,8 +344,13 @@ impl Recovery {
         marks::INDEX_REBUILT.reach();
         pass.rebuilt += 1;
         let segment = &mut found.segment;
-        if !last {
-            // The active segment gets this entry when it rolls.
+        let end = following.unwrap_or(i64::MAX);
+        let newest = self.directory.newest_snapshot(end - 1);
+        // The active segment gets this entry when it rolls. But one that is written after a
+        // snapshot above it would pass for durable, also if its sync had failed.
+        if !last
+            || newest.is_some_and(|(offset, _)| offset > segment.largest.offset.max(segment.base))
+        {
             segment.push_time_entry();
         }
         let [log, offsets, times, aborted] = segment.files();
@@ -360,8 +365,6 @@ impl Recovery {
         // If this is interrupted, the next recovery rebuilds the segment again. But it trusts the
         // indexes below a snapshot, and a partial index looks valid. So write in place only if the
         // segment has no snapshot.
-        let end = following.unwrap_or(i64::MAX);
-        let newest = self.directory.newest_snapshot(end - 1);
         let in_place = found.checked && newest.is_none_or(|(offset, _)| offset <= segment.base);
         let mut syncs = Vec::new();
         for ((file, contents), ended) in [

@@ -167,6 +167,19 @@ fn time_index_entry_lost_by_a_failed_sync_is_not_trusted() {
 }
 
 #[test]
+fn rebuilt_time_index_is_complete_below_a_snapshot() {
+    for batches in 1..6 {
+        let mut fixture = large(batches);
+        fixture.log.close(&mut fixture.pending);
+        fixture.write();
+        let (name, end) = (FileName::TimeIndex(0).to_string(), fixture.log.log_end());
+        let complete = core::mem::take(fixture.disk.bytes_mut(&name));
+        reopen(&mut fixture, end, false);
+        assert_eq!(fixture.disk.bytes(&name), complete);
+    }
+}
+
+#[test]
 fn damage_above_the_snapshot_and_below_the_recovery_point_is_still_an_error() {
     let mut fixture = large(300);
     let (name, end) = (active_name(&fixture), fixture.log.log_end());

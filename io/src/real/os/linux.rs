@@ -11,7 +11,7 @@ use std::{
 };
 
 use rustix::{
-    fs::{Advice, Mode, OFlags, fadvise, fstatfs, sendfile, syncfs},
+    fs::{Advice, FallocateFlags, Mode, OFlags, fadvise, fallocate, fstatfs, sendfile, syncfs},
     io::Errno,
 };
 
@@ -63,6 +63,10 @@ impl Os for Linux {
         // SAFETY: the descriptor is open. The flags that wait are not set, because they would take
         // a write error away from the next `fdatasync`.
         unsafe { libc::sync_file_range(file.as_raw_fd(), at, len, libc::SYNC_FILE_RANGE_WRITE) };
+    }
+
+    fn allocate(&self, file: &File, at: u64, len: u64) -> Result<()> {
+        Ok(fallocate(file, FallocateFlags::KEEP_SIZE, at, len)?)
     }
 
     fn is_cached(&self, file: &File, at: u64, len: usize) -> bool {

@@ -49,6 +49,11 @@ pub(super) trait Os: Sync {
     /// Starts to write a range of the page cache to the device. A later sync reports any error.
     fn write_back(&self, _file: &File, _range: Range<u64>) {}
 
+    /// See [`File::allocate`](crate::File::allocate).
+    fn allocate(&self, _file: &File, _at: u64, _len: u64) -> Result<()> {
+        Err(ErrorKind::Unsupported.into())
+    }
+
     /// Whether a range is known to be in the page cache.
     fn is_cached(&self, _file: &File, _at: u64, _len: usize) -> bool {
         false

@@ -274,7 +274,7 @@ impl<I: Io> Job<I> {
 
     async fn read(&self, request: Request) -> Result<bytes::Bytes, PassError> {
         let read = async {
-            let file = self.hosted.open(request.file, OpenMode::Read).await?;
+            let file = self.hosted.open(request.file).await?;
             let bytes = file.read_at(request.at, request.len).await?;
             Ok::<_, io::Error>(bytes)
         };

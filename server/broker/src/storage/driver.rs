@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::future::{Either, select};
 use ottla_core::{
-    partition::{EffectId, Input, PartitionConfig},
+    partition::{EffectId, FlushPolicy, Input, PartitionConfig},
     replica::{self, Action, CheckpointedState},
     time::Instant,
 };
@@ -18,7 +18,7 @@ use ottla_io::Io;
 
 use super::{
     Shared,
-    effect_executor::{Done, EffectExecutor, LogLocation},
+    effect_executor::{AppendPath, Done, EffectExecutor, LogLocation},
     hosted_partition::HostedPartition,
     log_location::PauseRequest,
     recovery,
@@ -91,15 +91,20 @@ pub(super) async fn run<I: Io>(hosted: Arc<HostedPartition<I>>, storage: Weak<Sh
 fn next_action<I: Io>(
     hosted: &HostedPartition<I>,
     executor: &mut EffectExecutor,
-    location: &LogLocation<I>,
+    location: &Arc<LogLocation<I>>,
 ) -> (Action, Option<Instant>) {
     let mut state = hosted.state();
     if state.replica.is_pause_requested() {
         // Started effects continue: a sync may still be queued after the running one.
         executor.prepare_pause(location);
     } else if !state.replica.is_stopped() {
-        let flush = state.replica.config().flush;
-        executor.fill(location, &mut state.effects, flush);
+        let is_synced = state.replica.config().flush == FlushPolicy::Synced;
+        let path = match state.partition() {
+            _ if !is_synced || location.is_metadata => AppendPath::Segment,
+            Some(partition) if partition.may_gather_writes() => AppendPath::Gathered,
+            _ => AppendPath::Journaled,
+        };
+        executor.fill(location, &mut state.effects, path);
     }
     state.wakes_at = state.replica.next_timer();
     (
@@ -160,12 +165,14 @@ async fn report<I: Io>(
             );
             // Effects queued after the failed change are dropped, unless the machine emits them
             // again. The result of a running sync is reported first.
-            match executor.drain_syncs().await {
-                Some(Done::Synced(through, Ok(()))) => synced(hosted, through),
-                Some(Done::Synced(_, Err(error)) | Done::Journal(Err(error))) => {
-                    return sync_failed(hosted, &error);
+            while let Some(done) = executor.drain_sync().await {
+                match done {
+                    Done::Synced(through, Ok(())) => synced(hosted, through),
+                    Done::Synced(_, Err(error)) | Done::Journal(Err(error)) => {
+                        return sync_failed(hosted, &error);
+                    }
+                    _ => {}
                 }
-                _ => {}
             }
             let full = error.kind() == io::ErrorKind::StorageFull;
             let mut state = hosted.state();

@@ -8,7 +8,7 @@ use std::{
         Arc,
         atomic::{AtomicI64, AtomicU64, Ordering},
     },
-    task::Poll,
+    task::{Context, Poll},
     time::Duration,
 };
 
@@ -16,19 +16,19 @@ use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use ottla_core::{
     journal::{
-        Release,
+        Job, Release,
         queue::{Change, EffectQueue, SyncStep, SyncWork, Syncs, WriteRun},
     },
-    limits::JOURNAL_APPEND_BYTES_MAX,
+    limits::{JOURNAL_APPEND_BYTES_MAX, TAIL_AGE_MAX},
     log::{Effect, FileName, FileSuffix},
-    partition::{EffectId, FlushPolicy, PartitionConfig},
+    partition::{EffectId, PartitionConfig},
 };
 use ottla_io::{Disk, File, Io, OpenMode};
 use tokio::sync::Notify;
 
 use super::{
     directory::remove_if_exists, files::OpenFiles, fingerprints, journal::DirectoryJournal,
-    outbox::ReplicaOutbox, reserve::Reserves,
+    outbox::ReplicaOutbox, reserve::Reserves, tail::ActiveSegment,
 };
 
 /// The result of one effect, or of several that were merged.
@@ -60,6 +60,7 @@ pub(super) struct LogLocation<I: Io> {
     pub(super) journal: Arc<DirectoryJournal>,
     /// See [`ottla_core::journal::recovery::released`].
     pub(super) released: Arc<std::sync::Mutex<Option<ottla_core::journal::Token>>>,
+    pub(super) active: Arc<ActiveSegment>,
     /// The offset below which sockets may refer to the segments' pages.
     pub(super) sent_end: Arc<AtomicI64>,
     /// The index of the log directory.
@@ -84,6 +85,7 @@ impl<I: Io> Clone for LogLocation<I> {
             reserves: Arc::clone(&self.reserves),
             journal: Arc::clone(&self.journal),
             released: Arc::clone(&self.released),
+            active: Arc::clone(&self.active),
             sent_end: Arc::clone(&self.sent_end),
             directory: self.directory,
             is_metadata: self.is_metadata,
@@ -129,10 +131,24 @@ pub(super) fn as_millis(delay: Duration) -> u64 {
     u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// Where a small append may go.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum AppendPath {
+    Segment,
+    /// To the segment and the journal.
+    Journaled,
+    /// To the tail and the journal.
+    Gathered,
+}
+
 /// The effects in flight.
 pub(super) struct EffectExecutor {
     running_change: Option<BoxFuture<'static, Done>>,
     running_sync: Option<BoxFuture<'static, Done>>,
+    running_background: Option<BoxFuture<'static, Done>>,
+    /// Completes when the tail is due to be written.
+    tail_timer: Option<BoxFuture<'static, ()>>,
+    is_tail_due: bool,
     queue: EffectQueue<EffectId>,
     /// Wakes the partition's task.
     wakeup: Arc<Notify>,
@@ -143,6 +159,9 @@ impl EffectExecutor {
         Self {
             running_change: None,
             running_sync: None,
+            running_background: None,
+            tail_timer: None,
+            is_tail_due: false,
             queue: EffectQueue::IDLE,
             wakeup,
         }
@@ -156,45 +175,60 @@ impl EffectExecutor {
     /// Starts as many of `effects` as the ordering rules allow.
     pub(super) fn fill<I: Io>(
         &mut self,
-        location: &LogLocation<I>,
+        location: &Arc<LogLocation<I>>,
         effects: &mut VecDeque<(EffectId, Effect)>,
-        flush: FlushPolicy,
+        path: AppendPath,
     ) {
         // An append also waits for the syncs of a roll before it, and of the journal's token.
         let is_append = |it: &Effect| matches!(it, Effect::Write { file, .. } if matches!(file, FileName::Log(_)));
         if effects.iter().any(|(_, effect)| is_append(effect)) {
             location.expect_appends();
         }
-        let (release, job) = (|| location.begin_release(), || location.next_journal_job());
-        let (change, sync) = self.queue.start(effects, release, job);
+        if self.tail_timer.is_none() && !self.is_tail_due && !location.active.tail().is_empty() {
+            self.tail_timer = Some(location.io.sleep(TAIL_AGE_MAX).boxed());
+        }
+        let job = || {
+            let is_tail_due = std::mem::take(&mut self.is_tail_due);
+            let job = location.next_journal_job();
+            job.or(is_tail_due.then_some(Job::WriteTail))
+        };
+        let (change, sync) = self.queue.start(effects, || location.begin_release(), job);
         if let Some(change) = change {
-            let is_journaled = flush == FlushPolicy::Synced && !location.is_metadata;
-            let location = location.clone();
-            self.running_change = Some(match change {
-                Change::Writes(id, runs) => Box::pin(async move {
-                    Done::Changed(id, write_runs(&location, runs, is_journaled).await)
-                }),
-                Change::Other(id, effect) => Box::pin(async move {
-                    let again = location.is_metadata.then(|| effect.clone());
-                    let changed = perform(&location, effect).await;
-                    Done::Changed(id, location.with_reserve(changed, again).await)
-                }),
-            });
+            let location = Arc::clone(location);
+            self.running_change =
+                Some(match change {
+                    Change::Writes(id, runs) => Box::pin(async move {
+                        Done::Changed(id, write_runs(&location, runs, path).await)
+                    }),
+                    Change::Other(id, effect) => Box::pin(async move {
+                        let again = location.is_metadata.then(|| effect.clone());
+                        let changed = perform(&location, effect).await;
+                        Done::Changed(id, location.with_reserve(changed, again).await)
+                    }),
+                });
         }
         if let Some(work) = sync {
-            self.start_sync(location.clone(), work);
+            let is_background = work.is_background();
+            self.start_sync(Arc::clone(location), work);
+            if is_background {
+                self.fill(location, effects, path);
+            }
         }
     }
 
     /// See [`EffectQueue::prepare_pause`].
-    pub(super) fn prepare_pause<I: Io>(&mut self, location: &LogLocation<I>) {
+    pub(super) fn prepare_pause<I: Io>(&mut self, location: &Arc<LogLocation<I>>) {
         if let Some(work) = self.queue.prepare_pause(|| location.begin_release()) {
-            self.start_sync(location.clone(), work);
+            self.start_sync(Arc::clone(location), work);
         }
     }
 
-    fn start_sync<I: Io>(&mut self, location: LogLocation<I>, work: SyncWork<EffectId>) {
-        self.running_sync = Some(match work {
+    fn start_sync<I: Io>(&mut self, location: Arc<LogLocation<I>>, work: SyncWork<EffectId>) {
+        let slot = match work.is_background() {
+            true => &mut self.running_background,
+            false => &mut self.running_sync,
+        };
+        *slot = Some(match work {
             SyncWork::Syncs(id, syncs) => {
                 async move { Done::Synced(id, sync_all(&location, syncs).await) }.boxed()
             }
@@ -212,34 +246,43 @@ impl EffectExecutor {
     /// The next completion. Never returns if nothing is in flight.
     pub(super) async fn next(&mut self) -> Done {
         let done = std::future::poll_fn(|cx| {
-            for slot in [&mut self.running_sync, &mut self.running_change] {
-                if let Some(running) = slot
-                    && let Poll::Ready(done) = running.poll_unpin(cx)
-                {
-                    *slot = None;
-                    match done {
-                        Done::Changed(..) => self.queue.on_changed(),
-                        Done::Synced(..) | Done::Journal(_) => self.queue.on_synced(),
-                    }
-                    return Poll::Ready(done);
-                }
+            if let Some(done) = self.poll_syncs(cx) {
+                return Poll::Ready(done);
+            }
+            if let Some(done) = poll_slot(&mut self.running_change, cx) {
+                self.queue.on_changed();
+                return Poll::Ready(done);
+            }
+            if poll_slot(&mut self.tail_timer, cx).is_some() {
+                self.is_tail_due = true;
+                return Poll::Ready(Done::Journal(Ok(())));
             }
             Poll::Pending
         });
         done.await
     }
 
-    /// Waits for the running sync, if any, and drops the queued ones.
-    pub(super) async fn drain_syncs(&mut self) -> Option<Done> {
+    fn poll_syncs(&mut self, cx: &mut Context<'_>) -> Option<Done> {
+        let background = poll_slot(&mut self.running_background, cx);
+        (background.inspect(|_| self.queue.on_background_ended()))
+            .or_else(|| poll_slot(&mut self.running_sync, cx).inspect(|_| self.queue.on_synced()))
+    }
+
+    /// Waits for the next of the running syncs, if any, and drops the queued ones.
+    pub(super) async fn drain_sync(&mut self) -> Option<Done> {
         self.queue.take_waiting();
-        let done = self.running_sync.take()?.await;
-        self.queue.on_synced();
-        Some(done)
+        let done = std::future::poll_fn(|cx| match self.poll_syncs(cx) {
+            None if self.running_sync.is_some() || self.running_background.is_some() => {
+                Poll::Pending
+            }
+            done => Poll::Ready(done),
+        });
+        done.await
     }
 
     /// Waits for the running effects and drops the queued ones, before the files are closed.
     pub(super) async fn drain(&mut self) {
-        self.drain_syncs().await;
+        while self.drain_sync().await.is_some() {}
         if let Some(running) = self.running_change.take() {
             running.await;
             self.queue.on_changed();
@@ -247,10 +290,19 @@ impl EffectExecutor {
     }
 }
 
+/// Empties a slot whose future has completed.
+fn poll_slot<T>(slot: &mut Option<BoxFuture<'static, T>>, cx: &mut Context<'_>) -> Option<T> {
+    let Poll::Ready(done) = slot.as_mut()?.poll_unpin(cx) else {
+        return None;
+    };
+    *slot = None;
+    Some(done)
+}
+
 async fn write_runs<I: Io>(
     location: &LogLocation<I>,
     runs: Vec<WriteRun>,
-    is_journaled: bool,
+    path: AppendPath,
 ) -> io::Result<()> {
     let has_records = runs.iter().any(|run| matches!(run.file, FileName::Log(_)));
     if has_records && !location.accepts_records().await {
@@ -263,8 +315,14 @@ async fn write_runs<I: Io>(
         pieces,
     } in runs
     {
+        if let FileName::Log(segment) = file {
+            if path == AppendPath::Gathered && location.gather((segment, at), &pieces).await? {
+                continue;
+            }
+            location.write_tail().await?;
+        }
         let is_small = end - at <= JOURNAL_APPEND_BYTES_MAX as u64;
-        let copy = (is_journaled && is_small).then(|| pieces.clone());
+        let copy = (path != AppendPath::Segment && is_small).then(|| pieces.clone());
         let again = location.is_metadata.then(|| Effect::Write {
             file,
             at,
@@ -445,7 +503,12 @@ impl<I: Io> LogLocation<I> {
         self.files.sync((self.number, &self.dir), name).await
     }
 
-    async fn write(&self, name: FileName, at: u64, pieces: Vec<Bytes>) -> io::Result<()> {
+    pub(super) async fn write(
+        &self,
+        name: FileName,
+        at: u64,
+        pieces: Vec<Bytes>,
+    ) -> io::Result<()> {
         let file = self.open(name, OpenMode::Create).await?;
         file.write_at(at, pieces).await?;
         self.files.on_written(self.number, name, file).await;

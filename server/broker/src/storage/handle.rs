@@ -28,7 +28,7 @@ use ottla_core::{
         Producers, QueryError, Ticket, TopicPartition,
     },
 };
-use ottla_io::{File, Io, OpenMode};
+use ottla_io::Io;
 use ottla_wire::records::batches_in;
 use tokio::sync::oneshot;
 
@@ -360,10 +360,7 @@ impl<I: Io> PartitionHandle<I> {
             None => self.position(plan.start).await?,
         };
         let mut len = plan.read_len(position, interval);
-        let file = self
-            .hosted
-            .open(FileName::Log(plan.segment), OpenMode::Read)
-            .await?;
+        let file = self.hosted.open(FileName::Log(plan.segment)).await?;
         loop {
             let bytes = file.read_at(position, len).await?;
             if let Some(versions) = unchecked.take()
@@ -496,7 +493,7 @@ impl<I: Io> PartitionHandle<I> {
                     txn::collect(transactions.iter().copied(), from, upto, &mut found)
                 }
                 AbortedPlan::File { file, len } => {
-                    let opened = self.hosted.open(*file, OpenMode::Read).await;
+                    let opened = self.hosted.open(*file).await;
                     let segment = file.base_offset().unwrap_or(segment);
                     let opened = opened
                         .map_err(|error| self.map_missing_file(error.into(), segment, from))?;

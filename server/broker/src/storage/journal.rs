@@ -45,6 +45,11 @@ fn name_of(dir: &Path) -> &str {
         .unwrap_or_default()
 }
 
+fn wake(wakeups: &BTreeMap<PartitionId, Arc<Notify>>, partitions: &[PartitionId]) {
+    let wakeups = partitions.iter().filter_map(|it| wakeups.get(it));
+    wakeups.for_each(|it| it.notify_one());
+}
+
 /// The journal of one log directory.
 pub(super) struct DirectoryJournal {
     dir: PathBuf,
@@ -313,11 +318,37 @@ impl<I: Io> LogLocation<I> {
     /// See [`Journal::on_write`].
     pub(super) fn on_segment_write(&self, at: (i64, u64), pieces: Option<&[Bytes]>) {
         let mut state = self.journal.state();
+        self.enter(&mut state, at, pieces);
+    }
+
+    /// Adds an append to the journal and the tail instead of its segment. Returns whether it did.
+    pub(super) async fn gather(&self, at: (i64, u64), pieces: &[Bytes]) -> io::Result<bool> {
+        let is_wanted = {
+            let machine = &self.journal.state().machine;
+            machine.covers(self.number, at.0)
+                && (machine.is_crowded() || crate::buggify::EARLY_GATHERING.is_forced())
+        };
+        let len = pieces.iter().map(Bytes::len).sum();
+        if !is_wanted || !self.make_room_in_tail(at, len).await? {
+            return Ok(false);
+        }
+        let mut state = self.journal.state();
+        if !state.machine.covers(self.number, at.0) {
+            return Ok(false);
+        }
+        self.enter(&mut state, at, Some(pieces));
+        if !state.machine.covers(self.number, at.0) {
+            return Ok(false);
+        }
+        drop(state);
+        marks::APPEND_GATHERED.reach();
+        self.active.tail().push(at, pieces);
+        Ok(true)
+    }
+
+    fn enter(&self, state: &mut State, at: (i64, u64), pieces: Option<&[Bytes]>) {
         let wakeups = state.machine.on_write(self.number, at, pieces);
-        let partitions = wakeups.partitions.iter();
-        partitions
-            .filter_map(|partition| state.wakeups.get(partition))
-            .for_each(|wakeup| wakeup.notify_one());
+        wake(&state.wakeups, &wakeups.partitions);
         if wakeups.writer {
             self.journal.frame_due.notify_one();
         }
@@ -330,6 +361,10 @@ impl<I: Io> LogLocation<I> {
             return Ok(());
         }
         self.expect_appends();
+        let _only_sync = self.active.sync_lock.lock().await;
+        if self.journal.state().machine.is_held(self.number) {
+            return Err(io::Error::other("an earlier sync of the segment failed"));
+        }
         self.sync_segment(segment).await
     }
 
@@ -344,11 +379,19 @@ impl<I: Io> LogLocation<I> {
 
     /// Syncs a segment's own file.
     pub(super) async fn sync_segment(&self, segment: i64) -> io::Result<()> {
-        let journal = &self.journal;
-        (journal.state().machine).begin_segment_sync(self.number, segment);
+        (self.journal.state().machine).begin_segment_sync(self.number, segment);
+        self.finish_segment_sync(segment).await
+    }
+
+    async fn finish_segment_sync(&self, segment: i64) -> io::Result<()> {
         let (partition, name) = ((self.number, &*self.dir), FileName::Log(segment));
-        let synced = self.files.sync(partition, name).await;
-        (journal.state().machine).end_segment_sync(self.number, segment, synced.is_ok());
+        let synced = match self.write_tail().await {
+            Ok(()) => self.files.sync(partition, name).await,
+            failed => failed,
+        };
+        let state = &mut *self.journal.state();
+        (state.machine).end_segment_sync(self.number, segment, synced.is_ok());
+        wake(&state.wakeups, state.machine.next_flushes());
         synced
     }
 
@@ -363,9 +406,20 @@ impl<I: Io> LogLocation<I> {
         job: Job,
         wakeup: Arc<Notify>,
     ) -> io::Result<()> {
-        if let Job::Flush(segment) = job {
-            return self.sync_segment(segment).await;
+        match job {
+            Job::Acquire => self.acquire_token(wakeup).await,
+            Job::WriteTail => self.write_tail().await,
+            Job::Flush(segment) => {
+                let _only_sync = self.active.sync_lock.lock().await;
+                self.journal.state().machine.begin_flush(self.number);
+                self.finish_segment_sync(segment).await
+            }
         }
+    }
+
+    async fn acquire_token(&self, wakeup: Arc<Notify>) -> io::Result<()> {
+        debug_assert!(self.active.tail().is_empty(), "a tail outlived its token");
+        self.active.reset();
         let (disk, journal) = (self.io.disk(), &self.journal);
         let has_journal = Box::pin(journal.ensure_created(&self.io)).await;
         let token = journal.state().machine.issue_token();

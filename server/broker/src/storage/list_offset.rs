@@ -13,7 +13,7 @@ use ottla_core::{
     },
     partition::{Isolation, ListedOffset, OffsetSpec, Partition, QueryError, leadership},
 };
-use ottla_io::{Disk, File, Io, OpenMode};
+use ottla_io::Io;
 use ottla_wire::records::{BatchView, CodecError, streaming::StreamingCodecs};
 use tokio::sync::Semaphore;
 
@@ -235,10 +235,7 @@ impl<I: Io> PartitionHandle<I> {
         let offset = plan.offset(entry);
         let start = self.query(|machine| Ok(machine.log().plan_position(plan.segment, offset)))?;
         let position = self.position(start).await?;
-        let file = self
-            .hosted
-            .open(FileName::Log(plan.segment), OpenMode::Read)
-            .await?;
+        let file = self.hosted.open(FileName::Log(plan.segment)).await?;
         let left = plan.end.saturating_sub(position);
         let bytes = file
             .read_at(position, left.min(FIRST_READ_BYTES as u64) as usize)
@@ -264,7 +261,7 @@ impl<I: Io> PartitionHandle<I> {
         &self,
         mut plan: TimePlan,
         (mut position, mut bytes): (u64, Bytes),
-        file: Option<&<I::Disk as Disk>::File>,
+        file: Option<&super::tail::FileReader<I>>,
     ) -> Result<Option<(i64, i64)>, ReadError> {
         let (mut decompressed_max, mut found) = (LOOKUP_BATCH_BYTES_MAX, None);
         loop {

@@ -13,10 +13,10 @@ use ottla_core::{
     },
     replica::{CheckpointedState, Input},
 };
-use ottla_io::{Disk, File, Io, OpenMode};
+use ottla_io::{Disk, Io, OpenMode};
 use tokio::sync::oneshot;
 
-use super::{effect_executor::LogLocation, hosted_partition::HostedPartition};
+use super::{effect_executor::LogLocation, hosted_partition::HostedPartition, tail::FileReader};
 
 /// A request to pause file changes. The partition's task signals `paused` when no effect is in
 /// flight, and starts none until `resumed` is closed.
@@ -36,15 +36,11 @@ impl<I: Io> HostedPartition<I> {
         Arc::clone(&self.location.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Opens a file, following a concurrent move.
-    pub(super) async fn open(
-        &self,
-        name: FileName,
-        mode: OpenMode,
-    ) -> io::Result<<I::Disk as Disk>::File> {
+    /// Opens a file for reading, following a concurrent move.
+    pub(super) async fn open(&self, name: FileName) -> io::Result<FileReader<I>> {
         loop {
             let location = self.location();
-            let opened = location.open(name, mode).await;
+            let opened = location.reader(name).await;
             // After a failure, retry if the partition has moved.
             if opened.is_ok() || Arc::ptr_eq(&location, &self.location()) {
                 return opened;
@@ -58,7 +54,7 @@ impl<I: Io> HostedPartition<I> {
         index: FileName,
         mut search: Search<E>,
     ) -> io::Result<Option<E>> {
-        let file = self.open(index, OpenMode::Read).await?;
+        let file = self.open(index).await?;
         while let Some((at, len)) = search.next_read() {
             let bytes = file.read_at(at, len).await?;
             if bytes.len() < len {

@@ -42,6 +42,7 @@ mod remote;
 mod replica;
 mod reserve;
 mod settings;
+mod tail;
 #[cfg(test)]
 mod tests;
 mod verifications;
@@ -650,6 +651,7 @@ impl<I: Io> Shared<I> {
             reserves: Arc::clone(&self.reserves),
             journal: Arc::clone(&directory.journal),
             released: Arc::default(),
+            active: Arc::default(),
             sent_end: Arc::default(),
             directory: index,
             is_in_cluster: self.settings.is_shared,

@@ -149,6 +149,7 @@ async fn list_without_journal<I: Io>(
         let steps = discard(&files, journal.is_guarded());
         location.perform_journal_steps(steps).await.map_err(sync)?;
     } else if location.begin_release() == Release::Replay {
+        location.active.reset();
         let files = list(io, dir).await?;
         let mut replayer = journal.replayer(dir, &files);
         let has_tokens = replayer.has_tokens();

@@ -24,6 +24,7 @@ mod journal;
 mod moves;
 mod stalled_io;
 mod stalls;
+mod tails;
 
 const TOPIC: Uuid = Uuid::from_parts(7, 7);
 

@@ -62,9 +62,7 @@ impl<I: Io> PartitionHandle<I> {
         if !(SHARE_FROM..=FILE_RECORDS_BYTES_MAX).contains(&len_at(position)) {
             return None;
         }
-        let file = self
-            .hosted
-            .open(FileName::Log(read.segment), OpenMode::Read);
+        let file = self.hosted.open(FileName::Log(read.segment));
         let file = file.await.ok()?;
         let mut range = file.cached_range(position, len_at(position))?;
         let cache = range.file();

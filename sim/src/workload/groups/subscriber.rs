@@ -25,6 +25,7 @@ use crate::{
 };
 
 const GROUP: &str = "subscribers";
+const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Members add this topic to their subscription, and remove it again. It never exists.
 const ABSENT_TOPIC: &str = "absent";
 
@@ -61,8 +62,8 @@ pub(crate) async fn run(own: GroupClient, mut random: SimRandom, stop: watch::Re
     let sessions = async {
         loop {
             ledger(|it| it.on_reset(&own.holder));
-            if let Some(mut consumer) = join(&own, &mut random) {
-                consume(&own, &mut consumer, &mut random).await;
+            if let Some((mut consumer, is_classic)) = join(&own, &mut random) {
+                consume(&own, &mut consumer, is_classic, &mut random).await;
                 ledger(|it| it.on_reset(&own.holder));
                 drop(consumer.close().await);
             }
@@ -72,7 +73,8 @@ pub(crate) async fn run(own: GroupClient, mut random: SimRandom, stop: watch::Re
     until_stopped(sessions, stop).await;
 }
 
-fn join(own: &GroupClient, random: &mut SimRandom) -> Option<Consumer<SimIo>> {
+/// Also returns whether the member uses the classic protocol.
+fn join(own: &GroupClient, random: &mut SimRandom) -> Option<(Consumer<SimIo>, bool)> {
     let config = ConsumerConfig {
         client: short_timeouts("subscriber"),
         group_id: Some(GROUP.into()),
@@ -84,14 +86,15 @@ fn join(own: &GroupClient, random: &mut SimRandom) -> Option<Consumer<SimIo>> {
                 &[Assignor::Range, Assignor::CooperativeSticky],
             ])
             .to_vec(),
-        session_timeout: Duration::from_secs(3),
+        session_timeout: SESSION_TIMEOUT,
         heartbeat_interval: Duration::from_millis(300),
         max_poll_interval: Duration::from_secs(3),
         auto_offset_reset: AutoOffsetReset::Earliest,
         auto_commit: false,
         ..ConsumerConfig::default()
     };
-    let protocol = match random.chance(2, 5) {
+    let is_classic = random.chance(2, 5);
+    let protocol = match is_classic {
         true => GroupProtocol::Classic,
         false => GroupProtocol::Consumer(random.pick(&[None, None, Some("range")]).map(Into::into)),
     };
@@ -99,12 +102,21 @@ fn join(own: &GroupClient, random: &mut SimRandom) -> Option<Consumer<SimIo>> {
         .ok()?
         .with_group_protocol(protocol);
     consumer.set_rebalance_listener(Listener(own.holder.clone()));
-    consumer.subscribe([QUEUE]).ok().map(|()| consumer)
+    consumer
+        .subscribe([QUEUE])
+        .ok()
+        .map(|()| (consumer, is_classic))
 }
 
 /// Polls for a while. Each commit shows whether the coordinator still accepts the member.
-async fn consume(own: &GroupClient, consumer: &mut Consumer<SimIo>, random: &mut SimRandom) {
+async fn consume(
+    own: &GroupClient,
+    consumer: &mut Consumer<SimIo>,
+    is_classic: bool,
+    random: &mut SimRandom,
+) {
     let io = &own.client.io;
+    let mut session_end = io.now().monotonic.after(SESSION_TIMEOUT);
     let until = io.now().monotonic.after(random.micros(500_000..=6_000_000));
     while io.now().monotonic < until || ledger(|it| it.is_draining) {
         if consumer.poll(Duration::from_millis(50)).await.is_err() {
@@ -115,6 +127,7 @@ async fn consume(own: &GroupClient, consumer: &mut Consumer<SimIo>, random: &mut
             drop(consumer.subscribe(topics.iter().copied()));
         }
         // A slow member is late with its revocations.
+        let mut may_have_rejoined = false;
         for _ in 0..random.pick(&[1, 1, 1, 1, 1, 6]) {
             let owned = consumer.assignment().into_iter();
             let offsets: BTreeMap<_, _> = owned
@@ -125,9 +138,15 @@ async fn consume(own: &GroupClient, consumer: &mut Consumer<SimIo>, random: &mut
                     )
                 })
                 .collect();
-            let sent = ledger(|it| it.next_sequence());
+            let (sent, sent_at) = (ledger(|it| it.next_sequence()), io.now().monotonic);
             if !offsets.is_empty() && consumer.commit_offsets(offsets).await.is_ok() {
-                own.check(|it| it.on_committed(&own.holder, sent));
+                // As in Kafka, a consumer group readmits an expired classic member under its old
+                // id. Only its next poll tells the member what it has lost.
+                may_have_rejoined |= is_classic && io.now().monotonic >= session_end;
+                session_end = sent_at.after(SESSION_TIMEOUT);
+                if !may_have_rejoined {
+                    own.check(|it| it.on_committed(&own.holder, sent));
+                }
             }
             io.sleep(random.micros(50_000..=250_000)).await;
         }

@@ -224,7 +224,7 @@ impl<I: Io> Mover<I> {
         is_rest: bool,
     ) -> Result<u64, AttemptError> {
         let io = &self.hosted.io;
-        let from = match self.hosted.open(chunk.file, OpenMode::Read).await {
+        let from = match self.hosted.open(chunk.file).await {
             // The log has deleted the file since.
             Err(error) if !is_rest && error.kind() == io::ErrorKind::NotFound => return Ok(0),
             opened => opened?,

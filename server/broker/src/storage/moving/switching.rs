@@ -111,6 +111,7 @@ impl<I: Io> Mover<I> {
             anchor_advanced: Arc::clone(&to.anchor_advanced),
             journal: Arc::clone(&to.journal),
             released: Arc::default(),
+            active: Arc::default(),
             directory: self.pending.to,
             ..LogLocation::clone(&from)
         };

@@ -25,7 +25,7 @@ use ottla_core::{
     },
     partition::{self, RemoteInput, RemoteTask},
 };
-use ottla_io::{File as _, Io, OpenMode, Task, objects::Version};
+use ottla_io::{Io, Task, objects::Version};
 use tokio::sync::Notify;
 
 use super::{Operation, Remote, upload::upload_all};
@@ -462,7 +462,7 @@ impl<I: Io> Job<I> {
         loop {
             read = Some(match comparison.step(read) {
                 CompareStep::ReadLocal(it) => {
-                    let file = self.partition.hosted.open(it.file, OpenMode::Read).await;
+                    let file = self.partition.hosted.open(it.file).await;
                     let file = file.map_err(local_failure)?;
                     file.read_at(it.at, it.len).await.map_err(local_failure)?
                 }

@@ -9,7 +9,7 @@ use ottla_core::log::{
     index::txn::AbortedTxn,
     remote::{CopyStep, RemoteSegment, SegmentCopy, Upload, names},
 };
-use ottla_io::{File, Io, OpenMode};
+use ottla_io::Io;
 
 use super::{Operation, Remote, tasks::Aborting};
 use crate::storage::{PartitionHandle, ReadError};
@@ -129,7 +129,7 @@ impl<I: Io> Job<I> {
     }
 
     async fn read(&self, file: FileName, at: u64, len: Option<usize>) -> io::Result<Bytes> {
-        let file = self.partition.hosted.open(file, OpenMode::Read).await?;
+        let file = self.partition.hosted.open(file).await?;
         let len = match len {
             Some(len) => len,
             None => file.len().await? as usize,

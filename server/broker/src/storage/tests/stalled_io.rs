@@ -1,4 +1,4 @@
-//! A backend on the real disk in which chosen syncs never complete.
+//! A backend on the real disk in which chosen syncs never complete, and timers can be held.
 
 use std::{
     io::Result,
@@ -23,6 +23,8 @@ type PathFilter = fn(&Path) -> bool;
 pub(super) struct Stalls {
     /// Selects the paths whose syncs stall.
     pub(super) is_stalled: Mutex<Option<PathFilter>>,
+    /// While this is set, no timer fires.
+    pub(super) holds_timers: watch::Sender<bool>,
     /// The paths that have a stalled sync.
     pub(super) stalled: watch::Sender<Vec<PathBuf>>,
     /// The syncs that began before [`Disk::expect_appends`], which may become a `syncfs`. `None`
@@ -108,6 +110,11 @@ impl File for StalledFile {
         fn len() -> u64;
     }
 
+    /// Succeeds on every operating system.
+    async fn allocate(&self, _: u64, _: u64) -> Result<()> {
+        Ok(())
+    }
+
     async fn sync_data(&self) -> Result<()> {
         self.1.before_sync(&self.2).await;
         self.0.sync_data().await
@@ -120,7 +127,14 @@ impl Clock for StalledIo {
     }
 
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + Send + 'static {
-        self.0.sleep_until(deadline)
+        let (sleep, mut is_held) = (
+            self.0.sleep_until(deadline),
+            self.1.1.holds_timers.subscribe(),
+        );
+        async move {
+            sleep.await;
+            drop(is_held.wait_for(|it| !it).await);
+        }
     }
 }
 

@@ -22,7 +22,12 @@ fn is_foreign(path: &Path) -> bool {
     !is_own(path) && !path.ends_with(JOURNAL_FILE)
 }
 
-async fn open(io: RealIo, dir: &Path, stalls: &Arc<Stalls>, journal: usize) -> Storage<StalledIo> {
+pub(super) async fn open(
+    io: RealIo,
+    dir: &Path,
+    stalls: &Arc<Stalls>,
+    journal: usize,
+) -> Storage<StalledIo> {
     let mut settings = settings(dir);
     settings.journal_bytes = journal as u64;
     Storage::open(StalledIo::new(io, stalls), settings)
@@ -30,7 +35,7 @@ async fn open(io: RealIo, dir: &Path, stalls: &Arc<Stalls>, journal: usize) -> S
         .unwrap()
 }
 
-async fn create(storage: &Storage<StalledIo>, index: i32) -> PartitionHandle<StalledIo> {
+pub(super) async fn create(storage: &Storage<StalledIo>, index: i32) -> PartitionHandle<StalledIo> {
     let mut config = PartitionConfig::default();
     config.log.segment_bytes = 200_000;
     let name = TopicPartition::new("orders", index);
@@ -103,5 +108,24 @@ fn syncs_of_a_first_append_and_of_a_roll_are_not_combined_with_others() {
         }
         let combinable = lock(&stalls.combinable);
         assert!(!combinable.iter().any(|it| is_own(it)), "{combinable:?}");
+    });
+}
+
+#[test]
+fn appends_are_acknowledged_while_their_own_segment_is_synced_to_free_the_journal() {
+    run(|io, dir| async move {
+        let stalls = Arc::<Stalls>::default();
+        let storage = open(io, &dir, &stalls, JOURNAL_BYTES).await;
+        let own = create(&storage, 0).await;
+        for _ in 0..4 {
+            append(&own, "small").await;
+        }
+        *lock(&stalls.is_stalled) = Some(is_own);
+        while stalls.stalled.borrow().is_empty() {
+            append(&own, "small").await;
+        }
+        let offset = append(&own, "last").await;
+        let all = values(&own, Isolation::ReadUncommitted).await;
+        assert_eq!(all[offset as usize..], ["last"]);
     });
 }
