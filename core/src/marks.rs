@@ -2,8 +2,8 @@
 //!
 //! A campaign that never truncates a torn tail proves nothing about that code. The simulator
 //! therefore counts such paths, and a run over many seeds fails if one was never reached. The
-//! models are FoundationDB's `TEST` macro and TigerBeetle's coverage marks. A mark can also trigger a
-//! fault. In a production build [`Mark::reach`] does nothing.
+//! models are FoundationDB's `TEST` macro and TigerBeetle's coverage marks. A mark can also trigger
+//! a fault. In a production build [`Mark::reach`] does nothing.
 
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::produce_forwarding::APPEND_PASSED_ON;

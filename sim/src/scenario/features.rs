@@ -17,23 +17,7 @@ impl Scenario {
         }
         self.workload.transactional_sharers = self.workload.sharers > 0 && random.chance(1, 2);
         self.workload.inspectors = random.chance(1, 4).into();
-        // Reassignments cause outages of their own.
-        if self.is_cluster() && self.expect.outage_max.is_none() {
-            let has_work = self.cluster.brokers > 3 || self.cluster.release.is_some();
-            self.workload.operators = random.chance(1, if has_work { 2 } else { 6 }).into();
-        }
-        let may_upgrade = self.cluster.release.is_some() && self.expect.outage_max.is_none();
-        if may_upgrade && !self.transaction_topics().is_empty() {
-            // `transaction.version` then changes under running transactions.
-            (self.cluster.release, self.workload.operators) = (Some("3.9".to_owned()), 1);
-        }
-        if self.queue_topic().is_some() && self.cluster.release.is_some() {
-            // The newer groups can start only after an upgrade.
-            match self.expect.outage_max {
-                None => self.workload.operators = 1,
-                Some(_) => self.cluster.release = None,
-            }
-        }
+        self.add_operator(random);
         if self.workload.members == 0 {
             (self.workload.assignor, self.workload.instances) = Default::default();
         }
@@ -83,6 +67,27 @@ impl Scenario {
             self.workload.pause_max = self.workload.pause_max.max(millis(500));
         } else if self.workload.members > 0 && random.chance(1, 10) {
             self.expect.idle_checks = true;
+        }
+    }
+
+    /// Adds an operator to some clusters, and to all that need an upgrade.
+    fn add_operator(&mut self, random: &mut SimRandom) {
+        // Reassignments cause outages of their own.
+        if self.is_cluster() && self.expect.outage_max.is_none() {
+            let has_work = self.cluster.brokers > 3 || self.cluster.release.is_some();
+            self.workload.operators = random.chance(1, if has_work { 2 } else { 6 }).into();
+        }
+        let may_upgrade = self.cluster.release.is_some() && self.expect.outage_max.is_none();
+        if may_upgrade && !self.transaction_topics().is_empty() {
+            // `transaction.version` then changes under running transactions.
+            (self.cluster.release, self.workload.operators) = (Some("3.9".to_owned()), 1);
+        }
+        if self.queue_topic().is_some() && self.cluster.release.is_some() {
+            // The newer groups can start only after an upgrade.
+            match self.expect.outage_max {
+                None => self.workload.operators = 1,
+                Some(_) => self.cluster.release = None,
+            }
         }
     }
 

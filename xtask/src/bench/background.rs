@@ -1,16 +1,14 @@
 //! Work that a broker or its host does while a latency row is measured. The row lasts as long.
 
 use std::{
-    fs,
-    io::{self, Write as _},
-    thread,
+    fs, io,
     time::{Duration, Instant},
 };
 
 use super::{
     bucket,
     compaction::RECORDS,
-    generator::Generator,
+    generator::{Generator, write_burst},
     rows::scaled,
     run::{Bench, evict_from_page_cache},
     warm::{change_topic, failed},
@@ -83,12 +81,11 @@ impl Background {
                 Box::new(move |time| repeat(time, || pass().map(drop)))
             }
             Self::Neighbour => Box::new(|time| {
-                let (path, piece) = (broker.data.with_extension("neighbour"), vec![1; 1 << 20]);
+                let path = broker.data.with_extension("neighbour");
                 let mut file = fs::File::create(&path).map_err(failed)?;
                 fs::remove_file(path).map_err(failed)?;
                 repeat(time, || {
-                    (0..NEIGHBOUR_MIB).try_for_each(|_| file.write_all(&piece))?;
-                    file.sync_data().map(|()| thread::sleep(NEIGHBOUR_PAUSE))
+                    write_burst(&mut file, NEIGHBOUR_MIB, NEIGHBOUR_PAUSE)
                 })
             }),
         })

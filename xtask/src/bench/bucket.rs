@@ -5,12 +5,12 @@ use std::{
     io::{self, BufRead as _, BufReader, Write as _},
     process::{Child, ChildStdout, Command, Stdio},
     sync::{Mutex, PoisonError},
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use crate::{
     broker::{Additions, Broker},
+    chaos::poll_until,
     paths::InteropPaths,
     process::{Failure, root},
 };
@@ -104,17 +104,12 @@ impl Drop for Bucket {
 
 /// Waits until the only partition of `topic` has at most two local segments.
 pub(super) fn wait_for_uploads(broker: &Broker, topic: &str) -> Result<(), Failure> {
-    let (dir, start) = (broker.data.join(format!("{topic}-0")), Instant::now());
-    while start.elapsed() < UPLOAD_TIMEOUT {
-        let files = fs::read_dir(&dir).map_err(failed)?.flatten();
-        if files
-            .filter(|it| it.path().extension().is_some_and(|it| it == "log"))
-            .count()
-            <= 2
-        {
-            return Ok(());
-        }
-        thread::sleep(Duration::from_millis(100));
-    }
-    Err(Failure::Found(format!("{topic} was not uploaded")))
+    let dir = broker.data.join(format!("{topic}-0"));
+    let is_uploaded = || {
+        let files = fs::read_dir(&dir).ok()?.flatten();
+        let segments = files.filter(|it| it.path().extension().is_some_and(|it| it == "log"));
+        (segments.count() <= 2).then_some(())
+    };
+    poll_until(UPLOAD_TIMEOUT, is_uploaded)
+        .ok_or_else(|| Failure::Found(format!("{topic} was not uploaded")))
 }

@@ -3,7 +3,8 @@
 
 use std::{
     collections::BTreeMap,
-    io,
+    fs::File,
+    io::{self, Write as _},
     sync::mpsc,
     thread,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
@@ -187,8 +188,15 @@ impl Generator {
     }
 }
 
+/// One round of another program's load on the file system: writes `mib` MiB, syncs, and pauses.
+pub(super) fn write_burst(file: &mut File, mib: usize, pause: Duration) -> io::Result<()> {
+    let piece = vec![1; 1 << 20];
+    (0..mib).try_for_each(|_| file.write_all(&piece))?;
+    file.sync_data().map(|()| thread::sleep(pause))
+}
+
 /// Sends each record when it is due, or as soon after as a request may be sent. `batches[n]` has
-/// `n + 1` records. Returns when each record was due, and the time from then to its acknowledgement.
+/// `n + 1` records. Returns when each was due, and the time from then to its acknowledgement.
 fn pace(
     mut connection: Connection,
     records: impl Iterator<Item = (Instant, i32)>,
