@@ -35,8 +35,8 @@ use super::{
 pub enum Defect {
     /// The last frame is not intact.
     #[error(
-        "the journal ends in an incomplete frame. That is normal after a power loss; if the file \
-         was damaged instead, acknowledged records may be lost"
+        "the journal ends in an incomplete frame. That is normal after a power loss or on a full \
+         disk; if the file was damaged instead, acknowledged records may be lost"
     )]
     Torn,
     /// Format version 1 does not show whether this is damage.

@@ -139,7 +139,6 @@ pub enum Job {
     /// Sync the segment with this base offset, so that the journal can reuse its space.
     Flush(i64),
     /// Write a [`tail`] that has reached its age.
-    #[doc(hidden)]
     WriteTail,
 }
 

@@ -201,6 +201,9 @@ impl EffectExecutor {
                         Done::Changed(id, write_runs(&location, runs, path).await)
                     }),
                     Change::Other(id, effect) => Box::pin(async move {
+                        if let Effect::Create(FileName::Log(_)) = effect {
+                            location.free_unused_space().await;
+                        }
                         let again = location.is_metadata.then(|| effect.clone());
                         let changed = perform(&location, effect).await;
                         Done::Changed(id, location.with_reserve(changed, again).await)

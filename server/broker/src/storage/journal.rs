@@ -109,7 +109,7 @@ impl DirectoryJournal {
         if self.state().guard.is_unexplained() {
             tracing::warn!(
                 dir = %self.dir.display(),
-                "a journal was in use, but no partition refers to it. That is harmless after `ottla storage recover`, or if the broker crashed while it created or deleted the journal; if files were removed or Kafka has run here since a power loss, acknowledged records may be lost"
+                "a journal was in use, but no partition refers to it. That is harmless after `ottla storage recover`, or if the broker crashed while it created or deleted the journal; if files were removed or Kafka has run here since a crash, acknowledged records may be lost"
             );
         }
         if self.state().guard.on_recovered() {

@@ -23,6 +23,8 @@ use super::effect_executor::LogLocation;
 pub(super) struct ActiveSegment {
     tail: Mutex<Tail>,
     allocation: Mutex<Allocation>,
+    /// The segment that may have space beyond its end.
+    overallocated: Mutex<Option<i64>>,
     /// Held during a sync of the file. Of two that overlap, only one would report an error.
     pub(super) sync_lock: tokio::sync::Mutex<()>,
 }
@@ -67,6 +69,7 @@ impl<I: Io> LogLocation<I> {
             }
             _ => {}
         }
+        *lock(&self.active.overallocated) = Some(segment);
         let allocate = async {
             let file = self.open(FileName::Log(segment), OpenMode::Read).await?;
             file.allocate(from, TAIL_ALLOCATION_BYTES).await
@@ -77,6 +80,19 @@ impl<I: Io> LogLocation<I> {
             false => Allocation::Failed,
         };
         Ok(is_taken)
+    }
+
+    /// Frees the space that the tail has not used. No append may be in flight, as during a roll. A
+    /// failure only wastes that space.
+    pub(super) async fn free_unused_space(&self) {
+        let Some(segment) = lock(&self.active.overallocated).take() else {
+            return;
+        };
+        if let Ok(file) = self.open(FileName::Log(segment), OpenMode::Read).await
+            && let Ok(len) = file.len().await
+        {
+            _ = file.truncate(len).await;
+        }
     }
 
     /// Writes the tail to its segment. After an error the tail stays.

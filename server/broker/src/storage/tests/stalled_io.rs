@@ -111,7 +111,8 @@ impl File for StalledFile {
     }
 
     /// Succeeds on every operating system.
-    async fn allocate(&self, _: u64, _: u64) -> Result<()> {
+    async fn allocate(&self, at: u64, len: u64) -> Result<()> {
+        drop(self.0.allocate(at, len).await);
         Ok(())
     }
 

@@ -105,7 +105,7 @@ fn restart_after_a_kill_restores_the_tail() {
         let (running, killed) = (dir.join("running"), dir.join("killed"));
         let it = Gathering::start(io.clone(), &running).await;
         for inner in ["data", "data/orders-0"] {
-            std::fs::create_dir_all(killed.join(inner)).unwrap();
+            io.disk().create_dir_all(&killed.join(inner)).await.unwrap();
             for entry in std::fs::read_dir(running.join(inner)).unwrap().flatten() {
                 // Skips directories, and temporary files that are gone by now.
                 _ = std::fs::copy(entry.path(), killed.join(inner).join(entry.file_name()));
@@ -124,5 +124,21 @@ fn clean_shutdown_writes_the_tail() {
         let it = Gathering::start(io, &dir).await;
         it.storage.shutdown().await;
         assert_eq!(it.unwritten(), 0);
+    });
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn roll_frees_the_space_that_the_tail_has_not_used() {
+    use std::os::unix::fs::MetadataExt;
+    run(|io, dir| async move {
+        let it = Gathering::start(io, &dir).await;
+        let unused = || {
+            let file = std::fs::metadata(&it.segment).unwrap();
+            (file.blocks() * 512).saturating_sub(file.len())
+        };
+        assert!(unused() > 100_000);
+        append(&it.partition, &"l".repeat(199_000)).await;
+        assert!(unused() < 70_000 && it.unwritten() == 0);
     });
 }
