@@ -320,6 +320,16 @@ fn time_index_is_whole_after_a_failed_sync_a_kill_and_a_power_loss() {
 }
 
 #[test]
+fn quorum_is_checked_although_a_checkpoint_is_damaged() {
+    let dir = TestDir::new("rotten-checkpoint");
+    let scenario = include_str!("../fixtures/bit-rot-in-a-checkpoint.toml");
+    let (status, text) = dir.sim(&["run", &dir.file("rot.toml", scenario), "--json"]);
+    assert_eq!(status, Some(0), "{text}");
+    let checked = text.split("\"checked\"").nth(1).unwrap().split(']').next();
+    assert!(checked.unwrap().contains("minority_leader"), "{text}");
+}
+
+#[test]
 fn election_after_an_undecidable_recovery_loses_nothing() {
     let dir = TestDir::new("undecidable");
     let scenario = include_str!("../fixtures/restored-member-diverges.toml");
