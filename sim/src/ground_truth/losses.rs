@@ -42,8 +42,8 @@ pub(crate) struct Losses {
     /// The partitions without a leader whose only complete replicas a cancelled reassignment has
     /// removed. Their next election is unclean.
     abandoned: BTreeSet<(Uuid, i32)>,
-    /// The leader epoch of each unclean election whose winner has not begun to lead.
-    pending_elections: BTreeMap<(Uuid, i32), i32>,
+    /// The leader epoch and the winner of each unclean election whose winner has not applied it.
+    pending_elections: BTreeMap<(Uuid, i32), (i32, i32)>,
 }
 
 impl Losses {
@@ -214,25 +214,35 @@ impl GroundTruth {
             return;
         }
         losses.unclean_epochs.insert(dir.clone(), now.leader_epoch);
-        losses.pending_elections.insert(key, now.leader_epoch);
+        losses
+            .pending_elections
+            .insert(key, (now.leader_epoch, now.leader));
         self.give_up_records(key, now);
     }
 
-    /// A replica outside the ISR may be discarding its log when it is elected.
+    /// A replica outside the ISR may be discarding its log when it is elected, and may be fenced
+    /// before it has finished.
     pub(super) fn track_pending_elections(&mut self, has_changed_files: bool) {
-        for (key, epoch) in std::mem::take(&mut self.cluster.losses.pending_elections) {
+        for (key, (epoch, winner)) in std::mem::take(&mut self.cluster.losses.pending_elections) {
+            let has_no_other_leader =
+                |it: &PartitionImage| it.leader().is_none_or(|it| it == winner);
             let Some((dir, now)) = self
                 .partitions
                 .get(&key)
-                .filter(|it| it.1.leader_epoch == epoch)
+                .filter(|it| has_no_other_leader(&it.1))
             else {
                 continue;
             };
-            let offsets = self.offsets_on(now.leader, topic_of(dir), key.1);
+            let offsets = self.offsets_on(winner, topic_of(dir), key.1);
             if offsets.is_none_or(|it| it.leader_epoch < epoch) {
-                self.cluster.losses.pending_elections.insert(key, epoch);
+                let mut elected = now.clone();
+                (elected.leader, elected.leader_epoch) = (winner, epoch);
+                self.cluster
+                    .losses
+                    .pending_elections
+                    .insert(key, (epoch, winner));
                 if has_changed_files {
-                    self.give_up_records(key, &now.clone());
+                    self.give_up_records(key, &elected);
                 }
             }
         }
