@@ -41,6 +41,23 @@ pub struct RealListener(TcpListener);
 #[derive(Debug)]
 pub struct RealStream(TcpStream);
 
+/// Whether a connection stays within this host. Such a path has no queue for pacing to protect, and
+/// the timers of pacing cost a third of its throughput.
+fn is_local(own: SocketAddr, peer: SocketAddr) -> bool {
+    peer.ip().to_canonical().is_loopback() || peer.ip() == own.ip()
+}
+
+impl RealStream {
+    fn new(stream: TcpStream, peer: SocketAddr) -> Self {
+        // This fails only if the peer has already disconnected, which the first read reports.
+        let _ = stream.set_nodelay(true);
+        if stream.local_addr().is_ok_and(|own| is_local(own, peer)) {
+            os().stop_pacing(stream.as_fd());
+        }
+        Self(stream)
+    }
+}
+
 impl Net for RealNet {
     type Listener = RealListener;
     type Stream = RealStream;
@@ -64,9 +81,7 @@ impl Net for RealNet {
     }
 
     async fn connect(&self, to: SocketAddr) -> Result<RealStream> {
-        let stream = TcpStream::connect(to).await?;
-        stream.set_nodelay(true)?;
-        Ok(RealStream(stream))
+        Ok(RealStream::new(TcpStream::connect(to).await?, to))
     }
 
     fn room(&self) -> usize {
@@ -90,9 +105,7 @@ impl Listener for RealListener {
 
     async fn accept(&self) -> Result<(RealStream, SocketAddr)> {
         let (stream, peer) = self.0.accept().await?;
-        // This fails only if the peer has already disconnected, which the first read reports.
-        let _ = stream.set_nodelay(true);
-        Ok((RealStream(stream), peer))
+        Ok((RealStream::new(stream, peer), peer))
     }
 
     fn set_buffer_sizes(&self, send: Option<usize>, receive: Option<usize>) -> Result<()> {
@@ -200,6 +213,41 @@ mod tests {
             sockopt::socket_keepalive(&accepted.0)
         });
         assert!(keepalive.unwrap().unwrap());
+    }
+
+    #[test]
+    fn only_a_connection_within_the_host_is_local() {
+        for (own, peer, expected) in [
+            ("127.0.0.1:9092", "127.0.0.2:1", true),
+            ("[::ffff:127.0.0.1]:9092", "[::ffff:127.0.0.2]:1", true),
+            ("[::1]:9092", "[::1]:1", true),
+            ("192.0.2.1:9092", "192.0.2.1:1", true),
+            ("192.0.2.1:9092", "192.0.2.2:9092", false),
+            ("[2001:db8::1]:9092", "[2001:db8::2]:1", false),
+        ] {
+            let found = is_local(own.parse().unwrap(), peer.parse().unwrap());
+            assert_eq!(found, expected, "{own} and {peer}");
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn local_connection_has_the_hosts_congestion_control_unless_that_paces() {
+        let (default, ends) = run(|_| async {
+            let listener = RealNet.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+            let client = RealNet.connect(listener.local_addr().unwrap()).await;
+            let ends = [client.unwrap(), listener.accept().await.unwrap().0];
+            (
+                sockopt::tcp_congestion(&listener.0).unwrap(),
+                ends.map(|it| sockopt::tcp_congestion(&it.0).unwrap()),
+            )
+        })
+        .unwrap();
+        let expected = match default.starts_with("bbr") {
+            true => "reno",
+            false => &default,
+        };
+        assert_eq!(ends, [expected; 2]);
     }
 
     #[test]

@@ -13,6 +13,7 @@ use std::{
 use rustix::{
     fs::{Advice, FallocateFlags, Mode, OFlags, fadvise, fallocate, fstatfs, sendfile, syncfs},
     io::Errno,
+    net::sockopt::{set_tcp_congestion, tcp_congestion},
 };
 
 use super::Os;
@@ -100,6 +101,13 @@ impl Os for Linux {
                 Err(ErrorKind::Unsupported.into())
             }
             sent => Ok(sent?),
+        }
+    }
+
+    /// Replaces BBR with Reno, which every kernel has and allows. A failure only costs speed.
+    fn stop_pacing(&self, socket: BorrowedFd<'_>) {
+        if tcp_congestion(socket).is_ok_and(|name| name.starts_with("bbr")) {
+            _ = set_tcp_congestion(socket, "reno");
         }
     }
 

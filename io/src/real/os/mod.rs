@@ -70,6 +70,9 @@ pub(super) trait Os: Sync {
         Err(ErrorKind::Unsupported.into())
     }
 
+    /// Stops the congestion control of `socket` from pacing its packets, if it does.
+    fn stop_pacing(&self, _socket: BorrowedFd<'_>) {}
+
     /// Opens `file` again, for direct I/O.
     fn open_direct(&self, _file: &File) -> Option<File> {
         None
