@@ -251,7 +251,7 @@ fn unreadable_log_dir_at_startup_goes_offline_and_the_other_is_served() {
         let end = async |admin: &Admin<_>, name, partition| {
             let specs = [(TopicPartition::new(name, partition), OffsetSpec::Latest)].into();
             let ends = admin.list_offsets(&specs, IsolationLevel::ReadUncommitted);
-            Some(ends.await.into_values().next()?.ok()?.offset)
+            ends.await.into_values().next().unwrap().map(|it| it.offset)
         };
         let ends = async |name| [end(&admin, name, 0).await, end(&admin, name, 1).await];
         let is_here = |dir: &std::path::Path, name: &str| {
@@ -269,8 +269,8 @@ fn unreadable_log_dir_at_startup_goes_offline_and_the_other_is_served() {
         let broker = start(port);
         assert!(broker.errors().contains("log directory is offline"));
         let offline = i32::from(in_one[0]);
-        assert_eq!(end(&admin, "old", 1 - offline).await, Some(1));
-        assert_eq!(end(&short_timeout_admin, "old", offline).await, None);
+        assert_eq!(end(&admin, "old", 1 - offline).await, Ok(1));
+        assert!(end(&short_timeout_admin, "old", offline).await.is_err());
         let none = ErrorCode::LeaderNotAvailable as i16;
         let shown = |partition, is_here| match is_here {
             true => (partition, 0, true),
@@ -280,14 +280,14 @@ fn unreadable_log_dir_at_startup_goes_offline_and_the_other_is_served() {
         assert_eq!(leaders_of_old(port), expected);
         assert!(fetch_error_delay(port, offline) >= Duration::from_millis(100));
         create("new").await.unwrap();
-        assert_eq!(ends("new").await, [Some(0), Some(0)]);
+        assert_eq!(ends("new").await, [Ok(0), Ok(0)]);
         assert_eq!(is_here(one, "new"), [true, true]);
         broker.kill();
 
         fs::remove_file(two).unwrap();
         fs::rename(away, two).unwrap();
         let broker = start(port);
-        assert_eq!(ends("old").await, [Some(1), Some(1)]);
+        assert_eq!(ends("old").await, [Ok(1), Ok(1)], "{}", broker.errors());
         assert!(broker.terminate().success());
     })
     .unwrap();
