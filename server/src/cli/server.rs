@@ -183,7 +183,7 @@ fn print_banner(
     let mut out = std::io::stdout().lock();
     writeln!(
         out,
-        "Ottla {} (Apache Kafka 4.3 protocol)",
+        "Ottla {} (Apache Kafka 4.4 protocol)",
         env!("CARGO_PKG_VERSION")
     )?;
     writeln!(out, "  listening  {}", addresses.join(", "))?;
