@@ -17,6 +17,9 @@ use crate::{
 
 const EARLY: &str = "early_deletion";
 
+/// The default of `log.message.timestamp.after.max.ms`.
+const TIMESTAMP_AFTER_MAX_MS: i64 = 3_600_000;
+
 /// The extremes of one or more wall clocks, as offsets from virtual time in milliseconds. Nodes
 /// exchange their times and ignore jumps, so any of these readings can expire a record later.
 #[derive(Default)]
@@ -53,6 +56,19 @@ impl GroundTruth {
     /// How much earlier the servers' clocks can end a timeout that one has stored for another.
     pub(crate) fn clock_spread(&self) -> Duration {
         Duration::from_nanos(self.cluster.clocks.lead_over(&self.cluster.clocks))
+    }
+
+    /// How far a wall clock that reads `wall` is ahead of virtual time, in milliseconds.
+    pub(crate) fn clock_offset(&self, wall: i64) -> i64 {
+        wall - millis(self.cluster.clock.now())
+    }
+
+    /// Whether a broker may reject a timestamp from a clock with this offset, as too far ahead.
+    pub(crate) fn is_too_far_ahead(&self, offset: i64) -> bool {
+        let scenario = &self.cluster.scenario;
+        let limits = scenario.broker_values("log.message.timestamp.after.max.ms");
+        let limit = limits.filter_map(|it| it.parse().ok()).min();
+        offset - self.cluster.clocks.at(0).start() > limit.unwrap_or(TIMESTAMP_AFTER_MAX_MS)
     }
 
     /// A client is about to send DeleteRecords for the partition in `dir`.

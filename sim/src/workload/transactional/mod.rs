@@ -24,7 +24,7 @@ const FAILED: &str = "failed_transaction";
 
 pub(crate) const INVARIANT: (&str, &str) = (
     FAILED,
-    "A producer gets a fatal error only after a timeout or a delayed request, and no error without faults. After the faults, every transactional id commits.",
+    "A producer gets a fatal error only after a timeout, a delayed request or a timestamp that is too far ahead, and no error without faults. After the faults, every transactional id commits.",
 );
 
 /// `transaction.timeout.ms`.

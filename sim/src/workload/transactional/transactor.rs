@@ -18,7 +18,7 @@ use super::{
 use crate::{
     comparisons,
     event::TopicPartition,
-    ground_truth::Intent,
+    ground_truth::{self, Intent},
     random::SimRandom,
     settings::{OUTPUT, TABLE},
     workload::raw::RawError,
@@ -37,6 +37,8 @@ struct Transactor<'a> {
     transactions: u32,
     /// When the producer last sent a successful request that left no transaction open.
     idle: IdleSince,
+    /// The offset of the producer's clock when it built its last batch.
+    clock_offset: Option<i64>,
     /// The requests of the current transaction.
     sent: Vec<Message>,
     /// Requests that must have no effect any more.
@@ -60,6 +62,7 @@ pub(crate) async fn run(plan: TransactionPlan, random: SimRandom, mut stop: watc
         sequences: BTreeMap::new(),
         transactions: 0,
         idle: IdleSince::now(&plan.client),
+        clock_offset: None,
         sent: Vec::new(),
         delayed: Vec::new(),
     };
@@ -72,7 +75,7 @@ pub(crate) async fn run(plan: TransactionPlan, random: SimRandom, mut stop: watc
                         ErrorCode::RequestTimedOut | ErrorCode::TransactionAbortable
                     )
                 );
-                if plan.is_fault_free || is_fatal && !transactor.explain_fatal_error() {
+                if plan.is_fault_free || is_fatal && !transactor.explain_fatal_error(&error) {
                     plan.client.report(
                         FAILED,
                         format!(
@@ -108,8 +111,11 @@ impl Transactor<'_> {
     }
 
     /// Whether a fatal error has a cause. Each delayed request explains only one.
-    fn explain_fatal_error(&self) -> bool {
-        self.idle.may_be_expired(&self.plan.client)
+    fn explain_fatal_error(&self, error: &RawError) -> bool {
+        let is_ahead = |offset| ground_truth::with(|it| it.is_too_far_ahead(offset)) == Some(true);
+        matches!(error, RawError::Answered(ErrorCode::InvalidTimestamp))
+            && self.clock_offset.is_some_and(is_ahead)
+            || self.idle.may_be_expired(&self.plan.client)
             || super::unanswered(&self.sender.id, |it| it.pop_first().is_some()) != Some(false)
     }
 
@@ -275,8 +281,10 @@ impl Transactor<'_> {
             true => name.to_owned(),
             false => format!("key{}", self.transactions / 8 + self.random.index(4) as u32),
         });
+        let timestamp = self.plan.client.io.now().wall.0;
+        self.clock_offset = ground_truth::with(|it| it.clock_offset(timestamp));
         let pushed = batch.push(
-            self.plan.client.io.now().wall.0,
+            timestamp,
             key.as_deref().map(str::as_bytes),
             Some(format!("[txn {name}]").as_bytes()),
         );
