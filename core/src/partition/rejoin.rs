@@ -63,6 +63,7 @@ impl Partition {
         self.rejoin
             .comparison
             .continue_from(&previous.rejoin.comparison);
+        self.keep_verification(previous);
     }
 
     fn predates_unclean_election(&self) -> bool {

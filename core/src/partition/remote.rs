@@ -159,6 +159,18 @@ impl Partition {
             && self.log.log_start() > 0;
     }
 
+    /// A reopened log stays checked for an unclean election. The leader may have proposed this
+    /// follower for the ISR, so it must not discard its producer state to check it again.
+    pub(super) fn keep_verification(&mut self, previous: &Self) {
+        let (log, remote) = (&previous.log, &previous.remote);
+        // Records from before the election postponed the check, and may be gone now.
+        let has_followed = log.epochs().latest().map(|it| it.epoch) >= remote.unclean_epoch;
+        if has_followed || log.log_start() == log.log_end() {
+            self.remote.unclean_epoch = remote.unclean_epoch;
+            self.remote.is_unverified = remote.is_unverified;
+        }
+    }
+
     /// Whether this replica leads a tiered partition, and has not committed a manifest yet.
     #[must_use]
     pub fn awaits_manifest(&self) -> bool {

@@ -108,3 +108,39 @@ fn isr_member_keeps_its_log_when_it_diverges_at_the_leaders_local_start() {
         );
     }
 }
+
+#[test]
+fn reopened_follower_restores_its_producers_only_if_it_has_missed_an_unclean_election() {
+    // Whether it has records from before the election, and the election after the reopen.
+    for case @ (has_records, election, restores) in
+        [(false, 0, false), (false, 1, true), (true, 0, true)]
+    {
+        let mut world = World::new(FlushPolicy::Synced);
+        (0..2).for_each(|_| world.append(Acks::All));
+        world.run_until_idle();
+        world.partition.log.force_log_start(2);
+        if has_records {
+            world.append(Acks::None);
+        }
+        let (epoch, leader) = (world.partition.replication().epoch() + 1, 9);
+        world.config.remote.mode = RemoteMode::Copying;
+        world.config.consent.unclean_epoch = Some(epoch);
+        let configure = |world: &mut World| {
+            let (input, mut out) = (Input::Configure(Box::new(world.config.clone())), Vec::new());
+            world.partition.step(world.now, input, &mut out);
+        };
+        configure(&mut world);
+        world.role = world::AssignedRole::Follow { epoch, leader };
+        world.config.remote.is_out_of_sync = true;
+        world.config.consent.unclean_epoch = Some(epoch + election);
+        world.open(2, Some(2));
+        configure(&mut world);
+        let offsets = world.partition.offsets();
+        assert_eq!((world.partition.log.log_start(), offsets.log_end), (2, 2));
+        assert_eq!(
+            world.partition.remote_task().is_some(),
+            restores,
+            "{case:?}"
+        );
+    }
+}
