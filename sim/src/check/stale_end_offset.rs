@@ -37,20 +37,26 @@ struct Known {
     /// The value of `highest` at each client's last request.
     requests: BTreeMap<u16, HighestAcknowledged>,
     epoch: i32,
+    /// Where this epoch's log parts from the final one, which continues with a deposed leader's.
+    parts_at: Option<i64>,
 }
 
 impl Known {
     fn on_acknowledged(&mut self, this: (i64, usize), promise: DeliveryGuarantee) {
         self.acknowledged.insert(this);
-        self.highest.written = self.highest.written.max(Some(this));
         if let DeliveryGuarantee::Once | DeliveryGuarantee::Durable = promise {
             self.highest.committed = self.highest.committed.max(Some(this));
+        } else if self.parts_at.is_some_and(|offset| offset <= this.0) {
+            return;
         }
+        self.highest.written = self.highest.written.max(Some(this));
     }
 
     fn on_leader(&mut self, epoch: i32, log_end: i64) {
         if epoch > self.epoch {
             self.epoch = epoch;
+            let lacked = self.acknowledged.range((log_end, 0)..).next();
+            self.parts_at = lacked.map(|_| log_end);
             let kept = self.acknowledged.range(..(log_end, 0)).next_back().copied();
             let all = self.requests.values_mut().chain([&mut self.highest]);
             all.for_each(|it| it.truncate(kept));
@@ -206,6 +212,26 @@ mod tests {
                     "{case:?}"
                 );
             }
+        }
+    }
+
+    #[test]
+    fn new_leader_may_omit_what_the_deposed_one_acknowledges_later() {
+        use DeliveryGuarantee::{Durable, Written};
+        for case @ (promise, log_end, findings) in
+            [(Written, 1, 0), (Durable, 1, 1), (Written, 2, 1)]
+        {
+            let elected = WorkloadEvent::LeaderKnown {
+                partition: topic_partition(0),
+                topic: ottla_wire::Uuid::ZERO,
+                epoch: 1,
+                leader: 2,
+                log_end: Some(log_end),
+            };
+            let mut work = vec![promised(promise), acknowledged(0, 0), acknowledged(1, 1)];
+            work.extend([elected, acknowledged(2, 2), request(), found(log_end, 0)]);
+            let found = count_findings(check, work, log(&[0, 1, 2]));
+            assert_eq!(found, findings, "{case:?}");
         }
     }
 }
