@@ -136,6 +136,12 @@ pub(crate) fn set_buggify(buggify: Option<Buggify>) {
     with(|notes| notes.buggify = buggify);
 }
 
+/// Whether `point` may be forced now.
+pub(crate) fn is_forcing(point: &Point) -> bool {
+    let has_point = |it: &Buggify| it.points.iter().any(|name| name.0 == point.name);
+    with(|notes| notes.buggify.as_ref().is_some_and(has_point)).unwrap_or_default()
+}
+
 /// Completes at the next occurrence of `event`, after `skip` others.
 pub(crate) fn arm(event: ProtocolEvent, skip: u32) -> oneshot::Receiver<Occurrence> {
     let (fired, receiver) = oneshot::channel();

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use ottla_core::buggify::LATE_DISK_COMPLETION;
+
 use super::Harness;
-use crate::{effects, event::EventKind, scenario::Fault, server::Server};
+use crate::{effects, event::EventKind, probes, scenario::Fault, server::Server};
 
 /// How long a clean shutdown may take before the operator kills the broker.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -79,7 +81,18 @@ impl Harness {
     /// Shuts the broker down cleanly. If that times out, records a violation and kills the broker.
     pub(in crate::run) async fn stop_server(&self, server: &Server) {
         let stopped = std::pin::pin!(server.stop());
-        let timeout = self.world().clock().sleep(SHUTDOWN_TIMEOUT);
+        let (clock, has_slow_disk) = (
+            self.world().clock(),
+            probes::is_forcing(&LATE_DISK_COMPLETION),
+        );
+        let timeout = std::pin::pin!(async {
+            // A shutdown writes all queued appends, so forced delays can add up to any time.
+            if has_slow_disk {
+                clock.sleep(SHUTDOWN_TIMEOUT).await;
+                probes::set_buggify(None);
+            }
+            clock.sleep(SHUTDOWN_TIMEOUT).await;
+        });
         if let futures_util::future::Either::Right(_) =
             futures_util::future::select(stopped, timeout).await
         {
