@@ -12,7 +12,7 @@ use ottla_wire::{
         AssignReplicasToDirsRequest, AssignReplicasToDirsResponse,
         assign_replicas_to_dirs_response::{DirectoryData, PartitionData, TopicData},
     },
-    metadata::MetadataRecord,
+    metadata::{MetadataRecord, PartitionChangeRecord},
 };
 
 use super::{Decision, Elector, RequestError, Response, leadership::Target};
@@ -38,6 +38,14 @@ pub fn intact_replica_field() -> RawTaggedField {
     RawTaggedField {
         tag: INTACT_REPLICA_TAG,
         data: Bytes::new(),
+    }
+}
+
+/// Like [`intact_replica_field`], for a replica that its broker has failed to create.
+pub(crate) fn uncreated_replica_field() -> RawTaggedField {
+    RawTaggedField {
+        tag: INTACT_REPLICA_TAG,
+        data: Bytes::from_static(&[1]),
     }
 }
 
@@ -155,7 +163,14 @@ impl Elector<'_> {
                         false => Err(ErrorCode::InvalidRequest),
                     };
                     let error_code = outcome.as_ref().err().map_or(0, |code| *code as i16);
-                    records.extend(outcome.ok().flatten());
+                    let record = outcome.ok().flatten();
+                    if let Some(MetadataRecord::PartitionChange(change)) = &record
+                        && id == Uuid::LOST_DIR
+                        && (partition.unknown_tagged_fields).contains(&uncreated_replica_field())
+                    {
+                        records.extend(self.unassign_replica(broker_id, change));
+                    }
+                    records.extend(record);
                     PartitionData {
                         partition_index: partition.partition_index,
                         error_code,
@@ -174,6 +189,33 @@ impl Elector<'_> {
             records,
             response: Response::AssignReplicas(response),
         })
+    }
+
+    /// Precedes `loss` for an ELR member that was never created, so that it is lost from no
+    /// directory. After a restart, nothing else would show that its empty log lacks no record.
+    fn unassign_replica(
+        &self,
+        broker: i32,
+        loss: &PartitionChangeRecord,
+    ) -> Option<MetadataRecord> {
+        let (topic_id, partition_id) = (loss.topic_id, loss.partition_id);
+        let current = self.cluster.image.partition_by_id(topic_id, partition_id)?;
+        let eligible = loss.eligible_leader_replicas.as_deref();
+        let eligible = eligible.unwrap_or(&current.eligible_leader_replicas);
+        if current.directory(broker)?.is_reserved() || !eligible.contains(&broker) {
+            return None;
+        }
+        let directories = current.replicas.iter().map(|&id| match id == broker {
+            true => Some(Uuid::UNASSIGNED_DIR),
+            false => current.directory(id),
+        });
+        let change = PartitionChangeRecord {
+            topic_id,
+            partition_id,
+            directories: Some(directories.collect::<Option<_>>()?),
+            ..Default::default()
+        };
+        Some(change.into())
     }
 
     fn assign_replica(

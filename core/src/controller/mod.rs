@@ -75,6 +75,7 @@ use ottla_wire::metadata::MetadataRecord;
 use serde::{Deserialize, Serialize};
 
 pub use clocks::clock_field;
+pub(crate) use directories::uncreated_replica_field;
 pub use directories::{LAST_IN_SYNC, intact_replica_field};
 #[doc(hidden)]
 pub use identity::Succession;

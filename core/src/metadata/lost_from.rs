@@ -4,8 +4,8 @@
 //! that returns on its own disk would look like one on a new disk. Every node derives it from the
 //! partition's changes. Snapshots keep it in a tagged field, which Kafka ignores.
 //!
-//! A broker with several directories may fail to create a replica before it has assigned one. It
-//! reports the replica as intact, which keeps it in the ELR. Such a replica is lost from
+//! A broker that fails to create a replica reports it as intact, which keeps it in the ELR. The
+//! controller first withdraws its directory, if it has one. Such a replica is lost from
 //! [`Uuid::UNASSIGNED_DIR`], and may return in any directory, like one that was never reported.
 
 use alloc::{boxed::Box, vec::Vec};

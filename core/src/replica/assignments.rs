@@ -23,7 +23,7 @@ use ottla_wire::{
 
 use super::{Fault, recovery_election::RecoveryElection};
 use crate::{
-    controller::{LAST_IN_SYNC, intact_replica_field},
+    controller::{LAST_IN_SYNC, intact_replica_field, uncreated_replica_field},
     limits::{DISK_FAULT_EXPIRY, REPLICA_RETRY_MIN},
     metadata::{MetadataImage, PartitionImage},
     partition::TopicPartition,
@@ -515,7 +515,10 @@ fn request_directories(changes: &[AssignmentChange]) -> Vec<DirectoryData> {
     let mut directories: BTreeMap<Uuid, BTreeMap<Uuid, Vec<PartitionData>>> = BTreeMap::new();
     for change in changes {
         let (topic_id, partition_index) = change.key;
-        let intact = change.assignment.is_intact.then(intact_replica_field);
+        let intact = match change.assignment.never_created {
+            true => Some(uncreated_replica_field()),
+            false => change.assignment.is_intact.then(intact_replica_field),
+        };
         let topics = directories.entry(change.assignment.directory).or_default();
         topics.entry(topic_id).or_default().push(PartitionData {
             partition_index,

@@ -281,6 +281,31 @@ fn replica_with_a_full_disk_leaves_the_elr_when_its_broker_restarts() {
 }
 
 #[test]
+fn only_an_elr_member_that_was_never_created_is_lost_from_no_directory() {
+    for (field, expected) in [
+        (uncreated_replica_field(), [false, true]),
+        (intact_replica_field(), [false, false]),
+    ] {
+        let mut cluster = Cluster::new("2");
+        let current = |cluster: &Cluster| {
+            let topic = cluster.fixture.controller.image().topic("t").unwrap();
+            topic.partition(0).unwrap().clone()
+        };
+        let isr = current(&cluster).isr.to_vec();
+        let ids = [isr[0], isr[1]];
+        for id in ids {
+            cluster.assign_directory(0, id, false);
+            cluster.assign_directory_with(0, id, true, vec![field.clone()]);
+        }
+        let after = current(&cluster);
+        assert_eq!(*after.eligible_leader_replicas, [ids[1]]);
+        assert!(ids.iter().all(|id| after.is_lost(*id)));
+        let found = ids.map(|id| after.was_lost_from(id, Uuid::UNASSIGNED_DIR));
+        assert_eq!(found, expected);
+    }
+}
+
+#[test]
 fn elr_member_takes_over_once_its_full_disk_has_space() {
     let mut cluster = Cluster::new("2");
     let current = |cluster: &Cluster| {
