@@ -9,10 +9,12 @@ use std::{
 use ottla_client::{
     OffsetAndMetadata, TopicPartition,
     consumer::{
-        Assignor, AutoOffsetReset, Consumer, ConsumerConfig, GroupProtocol, RebalanceListener,
+        Assignor, AutoOffsetReset, Consumer, ConsumerConfig, ConsumerError, GroupProtocol,
+        RebalanceListener,
     },
 };
 use ottla_io::Clock as _;
+use ottla_wire::ErrorCode;
 use tokio::sync::watch;
 
 use super::{GroupClient, ledger, until_stopped};
@@ -139,14 +141,26 @@ async fn consume(
                 })
                 .collect();
             let (sent, sent_at) = (ledger(|it| it.next_sequence()), io.now().monotonic);
-            if !offsets.is_empty() && consumer.commit_offsets(offsets).await.is_ok() {
-                // As in Kafka, a consumer group readmits an expired classic member under its old
-                // id. Only its next poll tells the member what it has lost.
-                may_have_rejoined |= is_classic && io.now().monotonic >= session_end;
-                session_end = sent_at.after(SESSION_TIMEOUT);
-                if !may_have_rejoined {
-                    own.check(|it| it.on_committed(&own.holder, sent));
+            let outcome = match offsets.is_empty() {
+                true => None,
+                false => Some(consumer.commit_offsets(offsets).await),
+            };
+            match outcome {
+                Some(Ok(())) => {
+                    // As in Kafka, a consumer group readmits an expired classic member under its
+                    // old id. Only its next poll tells the member what it has lost.
+                    may_have_rejoined |= is_classic && io.now().monotonic >= session_end;
+                    session_end = sent_at.after(SESSION_TIMEOUT);
+                    if !may_have_rejoined {
+                        own.check(|it| it.on_committed(&own.holder, sent));
+                    }
                 }
+                Some(Err(ConsumerError::CommitFenced(error)))
+                    if error.code == ErrorCode::UnknownMemberId =>
+                {
+                    session_end = sent_at;
+                }
+                _ => {}
             }
             io.sleep(random.micros(50_000..=250_000)).await;
         }
