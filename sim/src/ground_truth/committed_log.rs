@@ -24,6 +24,9 @@ pub(crate) struct CommittedLog {
     position: usize,
     /// The leader epoch of the unclean election whose winner's log this is, or 0.
     pub(super) history: i32,
+    /// That winner may have copied the batches below this offset after they were compacted because
+    /// of later ones, which it lacks.
+    rewound_to: i64,
 }
 
 /// One producer after a replay.
@@ -70,7 +73,11 @@ impl CommittedLog {
                 && epoch_of(it.last_offset()) == Some(it.partition_leader_epoch)
         });
         self.headers.truncate(shared.map_or(0, |at| at + 1));
-        self.end = self.headers.last().map_or(0, BatchHeader::next_offset);
+        let end = self.headers.last().map_or(0, BatchHeader::next_offset);
+        if end < self.end {
+            self.rewound_to = end;
+        }
+        self.end = end;
         self.has_gap |= self.end < local.start;
         self.history = history;
     }
@@ -143,7 +150,8 @@ impl CommittedLog {
         for (id, expected) in &replayed {
             let is_present = expected.last_seen >= self.start;
             // The cleaner keeps only the newest state of a producer.
-            let is_cleanable = self.is_compacted && end < self.end;
+            let is_cleanable =
+                self.is_compacted && (end < self.end || expected.last_seen < self.rewound_to);
             let is_required =
                 is_present && !is_cleanable && (!may_expire || expected.open_since.is_some());
             match actual.get(id) {
