@@ -70,7 +70,8 @@ class Writer(threading.Thread):
         for at, numbers in found.items():
             assert all(one < next for one, next in zip(numbers, numbers[1:])), f"partition {at} has a record twice, or out of its order"
         wrong = [number for number, place in self.acknowledged.items() if places.get(number) != place]
-        assert not wrong, f"{len(wrong)} acknowledged records are lost or elsewhere, as {wrong[:3]}"
+        examples = [f"{it} acknowledged at {self.acknowledged[it]}, found at {places.get(it)}" for it in wrong[:3]]
+        assert not wrong, f"{len(wrong)} of {len(self.acknowledged)} acknowledged records are lost or elsewhere: {examples}"
 
 
 class Reader(threading.Thread):
