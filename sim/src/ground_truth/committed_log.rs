@@ -161,10 +161,43 @@ impl CommittedLog {
                         expected.last_seen
                     ));
                 }
-                Some(entry) if !is_cleanable => self
-                    .check_producer(entry, expected, may_expire)
-                    .map_err(|it| format!("{it} for producer {id}"))?,
-                _ => {}
+                None => {}
+                Some(entry) => match is_cleanable {
+                    true => self.check_earlier_state(end, *id, entry, expected),
+                    false => self.check_producer(entry, expected, may_expire),
+                }
+                .map_err(|it| format!("{it} for producer {id}"))?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Compaction can hide a producer's last batches, but it adds none and raises no epoch.
+    fn check_earlier_state(
+        &self,
+        end: i64,
+        id: i64,
+        entry: &ProducerEntry,
+        expected: &Replayed,
+    ) -> Result<(), String> {
+        if entry.producer_epoch > expected.epoch {
+            return Err(format!(
+                "has epoch {} instead of at most {}",
+                entry.producer_epoch, expected.epoch
+            ));
+        }
+        for known in entry.batches() {
+            let is_committed = self.batch_at(known.last_offset).is_some_and(|it| {
+                (it.producer_id, it.producer_epoch) == (id, entry.producer_epoch)
+                    && (it.base_offset, it.last_offset())
+                        == (known.first_offset(), known.last_offset)
+                    && it.last_sequence() == known.last_sequence
+            });
+            if !is_committed || known.last_offset >= end {
+                return Err(format!(
+                    "has a batch at offset {} that was not committed",
+                    known.first_offset()
+                ));
             }
         }
         Ok(())
@@ -290,5 +323,17 @@ mod tests {
         }
         log.start = 1;
         assert_eq!(log.check_producers(2, &state(1, Some(1), 1), false), Ok(()));
+
+        // An unclean leader's compacted copy may lack the last batch, or the producer.
+        (log.is_compacted, log.rewound_to) = (true, 2);
+        for (actual, is_valid) in [
+            (BTreeMap::new(), true),
+            (state(1, None, 0), true),
+            (state(2, None, 0), false),
+            (state(1, None, 2), false),
+        ] {
+            let result = log.check_producers(2, &actual, false);
+            assert_eq!(result.is_ok(), is_valid, "{actual:?}");
+        }
     }
 }
