@@ -69,7 +69,9 @@ class Writer(threading.Thread):
         reader.close()
         for at, numbers in found.items():
             assert all(one < next for one, next in zip(numbers, numbers[1:])), f"partition {at} has a record twice, or out of its order"
-        wrong = [number for number, place in self.acknowledged.items() if places.get(number) != place]
+        # librdkafka has no offset for a failed batch that the success of a later one shows to be stored.
+        wrong = [number for number, (partition, offset) in self.acknowledged.items()
+                 if number not in places or (partition, offset) not in (places[number], (places[number][0], None))]
         examples = [f"{it} acknowledged at {self.acknowledged[it]}, found at {places.get(it)}" for it in wrong[:3]]
         assert not wrong, f"{len(wrong)} of {len(self.acknowledged)} acknowledged records are lost or elsewhere: {examples}"
 
