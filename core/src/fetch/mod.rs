@@ -136,6 +136,13 @@ impl<K> Context<K> {
     pub fn is_incremental(&self) -> bool {
         matches!(self.kind, Kind::Incremental { .. })
     }
+
+    /// Whether [`Sessions::finish`] may create a session. Only then does it use its random number.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_create_session(&self) -> bool {
+        matches!(self.kind, Kind::Full { .. })
+    }
 }
 
 #[derive(Clone, Copy, Debug)]

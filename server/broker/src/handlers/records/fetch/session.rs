@@ -30,10 +30,12 @@ pub(super) fn finish<I: Io>(
     session: &Context<FetchSessionKey>,
     summaries: &[PartitionResponseSummary],
 ) -> Result<SessionResponse, ErrorCode> {
-    let (now, random) = (broker.io.now().monotonic, broker.io.random_u64());
-    // The low 32 bits are uniformly random too.
-    #[allow(clippy::cast_possible_truncation)]
-    let random = random as u32;
+    let (now, mut random) = (broker.io.now().monotonic, [0; 4]);
+    // This is a system call.
+    if session.may_create_session() {
+        broker.io.fill_random(&mut random);
+    }
+    let random = u32::from_le_bytes(random);
     let mut sessions = broker.fetch_sessions.lock();
     sessions
         .finish(now, session, summaries, random)
