@@ -44,12 +44,22 @@ pub(crate) struct PartitionFetch {
     /// The last fetched epoch to send while the log is empty. For the metadata log it is the epoch
     /// of the snapshot at which the log starts, or 0. For other logs it is -1.
     pub(crate) empty_log_epoch: i32,
+    /// Whether the leader is asked to respond as soon as its high watermark advances (KIP-1166).
+    pub(crate) awaits_high_watermark: bool,
 }
 
 /// A partition in a fetch session. The topic id distinguishes a recreated topic of the same name.
 pub(crate) type SessionKey = (TopicPartition, Uuid);
 
 impl PartitionFetch {
+    /// The request's field. Its default never completes a fetch.
+    fn high_watermark(&self) -> i64 {
+        match self.awaits_high_watermark {
+            true => self.fetch.high_watermark,
+            false => i64::MAX,
+        }
+    }
+
     /// The session's entry for this partition.
     pub(crate) fn in_session(&self, bytes: FetchBytes) -> (SessionKey, PartitionRequest) {
         let request = PartitionRequest {
@@ -58,7 +68,7 @@ impl PartitionFetch {
             current_leader_epoch: self.fetch.epoch,
             last_fetched_epoch: self.fetch.last_epoch.unwrap_or(self.empty_log_epoch),
             log_start_offset: self.log_start,
-            high_watermark: self.fetch.high_watermark,
+            high_watermark: self.high_watermark(),
         };
         ((self.name.clone(), self.topic_id), request)
     }
@@ -121,7 +131,7 @@ pub(crate) fn fetch_request(
             log_start_offset: entry.log_start,
             partition_max_bytes: bytes.of_each,
             replica_directory_id: me.directory_id,
-            high_watermark: entry.fetch.high_watermark,
+            high_watermark: entry.high_watermark(),
             ..Default::default()
         };
         match topics

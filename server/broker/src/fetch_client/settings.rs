@@ -13,6 +13,9 @@ pub struct FetchSettings {
     /// The maximum wait for the metadata log, whatever `replica.fetch.wait.max.ms` is. A voter that
     /// gets no response for `controller.quorum.fetch.timeout.ms` starts an election.
     pub(crate) metadata_wait: Duration,
+    /// Whether `replica.selector.class` sends consumers to followers, whose high watermark then
+    /// decides when they see a record.
+    pub(crate) serves_consumers: bool,
     /// `replica.fetch.backoff.ms`: the maximum back-off after a failed fetch.
     pub pause_max: Duration,
     /// The fetch sizes for topic partitions.

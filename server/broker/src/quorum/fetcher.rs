@@ -165,6 +165,7 @@ impl<I: Io> Quorum<I> {
             fetch,
             log_start: fetch.log_start,
             empty_log_epoch: snapshot.map_or(0, |snapshot| snapshot.epoch),
+            awaits_high_watermark: true,
         };
         FetchRequest {
             cluster_id: Some(self.settings().cluster_id.clone()),

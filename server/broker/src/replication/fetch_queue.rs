@@ -25,6 +25,8 @@ pub(super) struct FetchQueue {
     /// Partitions that join the session with its next request. Other connections serve them until
     /// then.
     idle: BTreeSet<TopicPartition>,
+    /// Partitions that have received records, and have not been fetched since.
+    active: BTreeSet<TopicPartition>,
     /// The session's last request. The session repeats each entry until the leader responds to it.
     in_session: BTreeMap<TopicPartition, ReplicaFetch>,
     /// The last back-off of each partition that the leader rejected.
@@ -50,7 +52,10 @@ impl FetchQueue {
         let mut fetches = Vec::with_capacity(names.len());
         for name in &names {
             match pending(name) {
-                Some(fetch) => fetches.push(fetch),
+                Some(fetch) => fetches.push(PartitionFetch {
+                    awaits_high_watermark: !self.active.remove(name),
+                    ..fetch
+                }),
                 None => self.forget(name),
             }
         }
@@ -94,6 +99,12 @@ impl FetchQueue {
         };
     }
 
+    /// More records are likely to follow, so the partition's next fetch leaves the high watermark
+    /// to their response. That saves one of two round trips.
+    pub(super) fn expect_records(&mut self, name: &TopicPartition) {
+        self.active.insert(name.clone());
+    }
+
     /// The back-off before retrying these rejected partitions, or `None` if there are none. Each
     /// partition's back-off doubles up to `max`, and the shortest applies to all.
     pub(super) fn next_backoff<'a>(
@@ -112,8 +123,9 @@ impl FetchQueue {
         backoffs.min()
     }
 
-    /// Drops the back-off of a partition whose rejected fetch is no longer pending.
+    /// Drops what is known of a partition whose fetch is no longer pending.
     pub(super) fn forget(&mut self, name: &TopicPartition) {
+        self.active.remove(name);
         self.backoffs.remove(name);
     }
 }
@@ -124,26 +136,30 @@ mod tests {
 
     use super::*;
 
+    fn pending(name: &TopicPartition, offsets: &[i64]) -> Option<PartitionFetch> {
+        let offset = *offsets.get(name.partition as usize)?;
+        Some(PartitionFetch {
+            name: name.clone(),
+            topic_id: Uuid::ZERO,
+            fetch: ReplicaFetch {
+                leader: 1,
+                epoch: 0,
+                offset,
+                last_epoch: Some(0),
+                log_start: 0,
+                high_watermark: 0,
+            },
+            log_start: 0,
+            empty_log_epoch: -1,
+            awaits_high_watermark: true,
+        })
+    }
+
     /// Takes a request while partition `i` of `events` is at `offsets[i]`.
     fn take(queue: &mut FetchQueue, is_session: bool, offsets: &[i64]) -> Vec<(i32, i64)> {
-        let pending = |name: &TopicPartition| {
-            let offset = *offsets.get(name.partition as usize)?;
-            Some(PartitionFetch {
-                name: name.clone(),
-                topic_id: Uuid::ZERO,
-                fetch: ReplicaFetch {
-                    leader: 1,
-                    epoch: 0,
-                    offset,
-                    last_epoch: Some(0),
-                    log_start: 0,
-                    high_watermark: 0,
-                },
-                log_start: 0,
-                empty_log_epoch: -1,
-            })
-        };
-        let fetches = queue.take(is_session, pending).into_iter();
+        let fetches = queue
+            .take(is_session, |name| pending(name, offsets))
+            .into_iter();
         fetches
             .map(|it| (it.name.partition, it.fetch.offset))
             .collect()
@@ -174,6 +190,20 @@ mod tests {
         queue.on_session_response(&name(0));
         queue.push([name(0)]);
         assert_eq!(take(&mut queue, false, &[5, 8]), [(0, 5)]);
+    }
+
+    #[test]
+    fn only_the_first_fetch_after_records_leaves_the_high_watermark_to_the_next_records() {
+        for is_session in [false, true] {
+            let mut queue = FetchQueue::default();
+            queue.expect_records(&name(1));
+            for expected in [[true, false], [true, true]] {
+                queue.push([name(0), name(1)]);
+                let fetches = queue.take(is_session, |name| pending(name, &[5, 7]));
+                let awaits = fetches.iter().map(|it| it.awaits_high_watermark);
+                assert_eq!(Vec::from_iter(awaits), expected);
+            }
+        }
     }
 
     #[test]

@@ -56,6 +56,10 @@ use crate::{
 /// How often a throttled partition rechecks its throttle.
 const THROTTLE_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long a follower that has just received records waits for more, before the leader responds
+/// with its high watermark alone.
+const HIGH_WATERMARK_DELAY_MAX: Duration = Duration::from_millis(8);
+
 /// The index of the connection that has the fetch session.
 const SESSION: u32 = 0;
 
@@ -128,6 +132,7 @@ impl<I: Io> Fetcher<I> {
             fetch,
             log_start: fetch.log_start,
             empty_log_epoch: -1,
+            awaits_high_watermark: true,
         })
     }
 
@@ -287,7 +292,10 @@ impl<I: Io> Fetcher<I> {
         bytes: FetchBytes,
     ) -> Result<(FetchResponse, bool), RequestError> {
         let metadata = &self.shared.metadata;
-        let wait = self.shared.fetching.max_wait(connection.number);
+        let mut wait = self.shared.fetching.max_wait(connection.number);
+        if fetches.iter().any(|entry| !entry.awaits_high_watermark) {
+            wait = wait.min(HIGH_WATERMARK_DELAY_MAX);
+        }
         let me = Follower {
             id: metadata.cache.node_id(),
             broker_epoch: metadata.cache.broker_epoch(),
@@ -403,6 +411,9 @@ impl<I: Io> Fetcher<I> {
             self.shared
                 .throttled(&sent.name, |throttle, _| throttle.moved(bytes));
             is_empty = bytes == 0;
+            if !is_empty && !self.shared.fetching.serves_consumers {
+                self.queue().expect_records(&sent.name);
+            }
         }
         let is_delivered = partition.on_fetch_response(sent.topic_id, sent.fetch, leader_log);
         let is_idle = is_empty
