@@ -76,6 +76,9 @@ fn damage_is_located_and_the_other_batches_are_still_read() {
             .1
             .contains("TopicRecord")
     );
+    let as_kafka_leaves_it = "__cluster_metadata-0/00000000000000000000.timeindex";
+    fs::write(node.dir.path().join(as_kafka_leaves_it), [0; 1200]).unwrap();
+    assert_eq!(storage(&node, "verify .").0, 0);
     assert_eq!(dumped(&node, " -o 1 -n 1", "value"), ["b"]);
     let positions = dumped(&node, " --batches", "position");
     let position = |batch: usize| positions[batch].as_u64().unwrap() as usize;

@@ -375,7 +375,9 @@ impl<'a> Check<'a> {
             .begin_segment(txn::decode_all(&file).unwrap_or_default());
         SegmentLayout {
             end: base,
-            is_complete: !is_last || self.was_stopped_cleanly,
+            // Kafka's clean shutdown leaves the metadata log's last time index unfinished.
+            is_complete: !is_last
+                || self.was_stopped_cleanly && !self.dir.path.ends_with("__cluster_metadata-0"),
             ..SegmentLayout::default()
         }
     }
