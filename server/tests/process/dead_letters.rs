@@ -13,9 +13,11 @@ use ottla_client::{
 };
 use ottla_core::share::dead_letters::HEADERS;
 use ottla_io::real;
+use ottla_wire::messages::{UpdateFeaturesRequest, update_features_request::FeatureUpdateKey};
 
 use crate::{
     broker::{Process, binary, free_port},
+    raw::Raw,
     separate_roles::until,
 };
 
@@ -277,4 +279,34 @@ fn doctor_checks_the_topic_of_a_group_that_never_had_a_member() {
     let set = "config set --group idle errors.deadletterqueue.topic.name=dlq.idle";
     ottla(&broker, set, "").unwrap();
     assert!(doctor(&broker).contains("dlq.idle of group idle does not exist"));
+}
+
+#[test]
+fn unusable_name_and_downgrade_are_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Process::start(&dir.path().join("data"), free_port(), &KEYS);
+    let name = "config set --group workers errors.deadletterqueue.topic.name=other";
+    ottla(&broker, name, "").unwrap();
+    let error = ottla(&broker, "group dead-letters workers", "").unwrap_err();
+    let enable = "-c errors.deadletterqueue.group.enable=true";
+    assert!(error.contains(enable), "{error}");
+    ottla(&broker, &format!("topic create other {enable}"), "").unwrap();
+    let list = ["group", "dead-letters", "workers", "-b", &broker.address()];
+    let listed = Command::new(binary()).args(list).output().unwrap();
+    assert!(String::from_utf8_lossy(&listed.stderr).contains("does not start with dlq."));
+
+    let downgrade = UpdateFeaturesRequest {
+        feature_updates: vec![FeatureUpdateKey {
+            feature: "share.version".into(),
+            max_version_level: 1,
+            upgrade_type: 2,
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let response = Raw::connect(broker.port).call(2, &downgrade);
+    assert_eq!(response.error_code, 0, "{response:?}");
+    let warning = "gets no dead letters";
+    until(warning, || broker.errors().contains(warning).then_some(()));
+    assert!(doctor(&broker).contains(warning));
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use ottla_client::{
-    ClientConfig,
-    admin::{Admin, ConfigResource},
+    ClientConfig, ErrorCode,
+    admin::{Admin, AdminError, ConfigResource},
     producer::{Producer, ProducerConfig},
 };
 use ottla_core::{
     metadata::features::{DEAD_LETTER_SHARE_VERSION_MIN, SHARE_VERSION},
-    share::dead_letters::TOPIC_NAME,
+    share::dead_letters::{TOPIC_ENABLE, TOPIC_NAME},
 };
 use ottla_io::real::RealIo;
 use serde_json::json;
@@ -64,11 +64,26 @@ async fn open(
         tool::warn("the group gets no dead letters until share.version is upgraded to 2");
     }
     let described = admin.describe_topic(topic.as_str()).await;
-    let described = described.map_err(|error| tool::named(&format!("topic {topic}"), error))?;
-    // Reading dead letters does not need the right to describe the topic's configuration.
+    let described = described.map_err(|error| {
+        let is_missing = matches!(&error, AdminError::Broker(it) if it.code == ErrorCode::UnknownTopicOrPartition);
+        let failure = tool::named(&format!("topic {topic}"), error);
+        match is_missing {
+            true => failure.hint(format!("`ottla topic create {topic} -c {TOPIC_ENABLE}=true` creates it")),
+            false => failure,
+        }
+    })?;
+    // Reading dead letters does not need the right to describe a configuration.
+    let leader = described.partitions.iter().find_map(|it| it.leader);
+    let broker = match leader.map(ConfigResource::broker) {
+        Some(broker) => admin
+            .describe_configs(&broker, None)
+            .await
+            .unwrap_or_default(),
+        None => Vec::new(),
+    };
     let resource = ConfigResource::topic(topic.as_str());
     if let Ok(entries) = admin.describe_configs(&resource, None).await
-        && let Some(problem) = doctor::dead_letters::problem(&[], &topic, Some(&entries))
+        && let Some(problem) = doctor::dead_letters::problem(&broker, &topic, Some(&entries))
     {
         tool::warn(&format!("the dead-letter topic {topic} {problem}"));
     }

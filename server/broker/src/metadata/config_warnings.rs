@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use ottla_core::{
     config::{Entries, why_no_effect},
     controller::is_internal,
-    metadata::{ConfigResource, MetadataDelta, MetadataImage, ResourceType},
+    metadata::{
+        ConfigResource, MetadataDelta, MetadataImage, ResourceType, features::SHARE_VERSION,
+    },
     share::dead_letters,
 };
 use tracing::warn;
@@ -19,7 +21,16 @@ const TOPICS_NAMED_MAX: usize = 10;
 /// `node_id`.
 pub(crate) fn warn_of_configs(node_id: i32, image: &MetadataImage, delta: &MetadataDelta) {
     let mut topics_by_key: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
-    for resource in &delta.configs {
+    // A lower level ends the dead letters of groups whose configuration has not changed.
+    let groups = (delta
+        .features
+        .contains(SHARE_VERSION)
+        .then(|| image.configured()))
+    .into_iter()
+    .flatten()
+    .map(|(resource, _)| resource)
+    .filter(|it| it.kind == ResourceType::Group && !delta.configs.contains(it));
+    for resource in delta.configs.iter().chain(groups) {
         let (name, entries) = (resource.name.as_str(), image.configs(resource));
         match resource.kind {
             // The coordinators bound the size of their own topics.

@@ -19,7 +19,8 @@ pub(super) async fn check(
     brokers: &[Vec<ConfigEntry>],
     findings: &mut Findings,
 ) -> Result<(), AdminError> {
-    if admin.feature_level(SHARE_VERSION).await? < DEAD_LETTER_SHARE_VERSION_MIN {
+    let level = admin.feature_level(SHARE_VERSION).await?;
+    if level == 0 {
         return Ok(());
     }
     let groups = admin.list_configured_groups().await?;
@@ -28,6 +29,14 @@ pub(super) async fn check(
         let Some(topic) = topic_of(admin, group).await? else {
             continue;
         };
+        if level < DEAD_LETTER_SHARE_VERSION_MIN {
+            findings.warning(
+                "groups",
+                format!("group {group} gets no dead letters at {SHARE_VERSION} {level}"),
+                format!("upgrade {SHARE_VERSION} to {DEAD_LETTER_SHARE_VERSION_MIN}"),
+            );
+            continue;
+        }
         let resource = ConfigResource::topic(topic.as_str());
         let entries = match topics.iter().any(|it| *it.name == topic) {
             true => Some(admin.describe_configs(&resource, None).await?),
