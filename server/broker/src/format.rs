@@ -10,7 +10,7 @@ use ottla_io::{Disk, Io};
 pub use crate::restored::mark_restored;
 use crate::{
     broker::StartError,
-    metadata::{BootstrapSettings, InitialVoters, format_directory},
+    metadata::{self, BootstrapSettings, InitialVoters, format_directory, newer_release},
     settings::BrokerSettings,
     storage::{self, OpenError, StorageSettings},
 };
@@ -70,6 +70,16 @@ pub async fn inspect<I: Io>(
         found.push(LogDirectory { path, identity });
     }
     Ok(found)
+}
+
+/// Checks that the metadata directory has no feature level of a newer Kafka.
+///
+/// # Errors
+/// The error with which the node would reject it.
+#[doc(hidden)]
+pub async fn check_levels<I: Io>(io: &I, settings: &BrokerSettings) -> Result<(), StartError> {
+    let checked = newer_release::check_levels(io, &settings.metadata.metadata_log_dir).await;
+    Ok(checked.map_err(metadata::StartError::from)?)
 }
 
 /// Formats the log directories for a cluster, and returns the newly formatted ones. `bootstrap` is

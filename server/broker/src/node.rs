@@ -357,9 +357,7 @@ async fn open_storage<I: Io>(
     restored::check_device(io, settings).await?;
     let clock = ClockFile::open(io, &settings.metadata).await;
     if clock.is_some() {
-        let directory = &settings.metadata.metadata_log_dir;
-        let checked = metadata::newer_release::check_levels(io, directory).await;
-        checked.map_err(metadata::StartError::from)?;
+        crate::format::check_levels(io, settings).await?;
     }
     let storage = Storage::open(io.clone(), settings.storage.clone()).await;
     let storage = storage.map_err(|error| explain(error, &settings.metadata))?;

@@ -23,7 +23,12 @@ const SYNC_WORST_MAX: Duration = Duration::from_millis(500);
 const FREE_PERCENT_MIN: u64 = 10;
 
 pub(super) async fn check(io: &RealIo, config: &BrokerConfig, findings: &mut Findings) {
-    let problem = match format::inspect(io, &BrokerSettings::new(config)).await {
+    let settings = BrokerSettings::new(config);
+    if let Err(error) = format::check_levels(io, &settings).await {
+        let remedy = "run this node with Kafka, or with a release of Ottla that has this level";
+        findings.error("disk", error.to_string(), remedy);
+    }
+    let problem = match format::inspect(io, &settings).await {
         Ok(found) => storage::problem(&found, config.node_id),
         Err(error) => Some(error.to_string()),
     };
