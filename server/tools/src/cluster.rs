@@ -44,7 +44,7 @@ enum ClusterCommand {
     /// have stopped.
     Decommission(DecommissionArgs),
     /// Unregisters a broker that has been permanently removed. Its replicas stay assigned to it
-    /// until they are reassigned.
+    /// until they are reassigned. For a controller, use `kafka-cluster.sh unregister-controller`.
     Unregister {
         /// The broker's node.id.
         broker: i32,

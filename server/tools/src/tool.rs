@@ -18,6 +18,7 @@ use ottla_client::{
     text::{escape, needs_escape},
 };
 use ottla_io::real::{self, RealIo};
+use ottla_wire::messages::ApiKey;
 use unicode_width::UnicodeWidthStr as _;
 
 /// A command's error: a one-line message and an optional hint on how to fix it.
@@ -94,6 +95,12 @@ impl From<RequestError> for Failure {
             RequestError::Connect(error) => error.into(),
             RequestError::Lost => Self::new(error.to_string())
                 .hint("a SASL listener closes the connection of a client without --command-config"),
+            RequestError::UnsupportedVersion {
+                api: ApiKey::Metadata,
+                theirs_max: -1,
+                ..
+            } => Self::new("this address is that of a controller listener")
+                .hint("specify a broker with --bootstrap-server HOST:PORT"),
             other => Self::new(other.to_string()),
         }
     }
