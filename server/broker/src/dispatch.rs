@@ -25,6 +25,7 @@ mod large;
 mod limited;
 mod pipeline;
 mod rejections;
+mod request_log;
 mod screen;
 mod table;
 #[cfg(test)]
@@ -320,6 +321,15 @@ pub(crate) struct Started {
 
 /// Like [`handle`], for a connection, which has to keep its requests in order.
 pub(crate) fn start<I: Io>(broker: &Arc<Broker<I>>, request: Request) -> Started {
+    let logged = request_log::is_enabled().then(|| request.context.clone());
+    let mut started = start_handler(broker, request);
+    if let Some(context) = logged {
+        started.future = request_log::log_after(broker.io.clone(), context, started.future);
+    }
+    started
+}
+
+fn start_handler<I: Io>(broker: &Arc<Broker<I>>, request: Request) -> Started {
     let api = request.context.api_key;
     if !request.context.is_forwarded && !broker.standing(&request.context).serves(api) {
         return Started::completed(Err(RequestError::StaleTrust { api }));

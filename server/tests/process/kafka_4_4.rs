@@ -1,6 +1,6 @@
 //! The requests that Kafka 4.4 adds, and the directory of a later release.
 
-use std::fs;
+use std::{fs, io::Write as _, process::Command};
 
 use ottla_wire::{
     ErrorCode, Message, Str, Uuid,
@@ -14,10 +14,11 @@ use ottla_wire::{
 };
 
 use crate::{
-    broker::failed_start,
+    broker::{binary, failed_start, free_port},
+    dead_letters::ottla,
     dev::eventually,
     raw::{Raw, frame},
-    separate_roles::start,
+    separate_roles::{start, until},
 };
 
 #[test]
@@ -137,10 +138,39 @@ fn directory_of_a_newer_release_is_rejected_unchanged() {
             errors.contains("level 34") && errors.contains("Kafka 4.4"),
             "{errors}"
         );
+        let mut file_of_node = tempfile::NamedTempFile::new().unwrap();
+        let (data, port) = (dir.path().display(), free_port());
+        write!(
+            file_of_node,
+            "log.dirs={data}\nlisteners=PLAINTEXT://127.0.0.1:{port}\n"
+        )
+        .unwrap();
+        let mut doctor = Command::new(binary());
+        let report = doctor.arg("doctor").arg(file_of_node.path()).output();
+        let report = String::from_utf8(report.unwrap().stdout).unwrap();
+        assert!(report.contains("level 34"), "{report}");
         let counts = [dir.path(), &log].map(|it| fs::read_dir(it).unwrap().count());
         assert_eq!(
             (counts, fs::read(log.join(file)).unwrap()),
             ([1, files], batch.to_vec())
         );
     }
+}
+
+#[test]
+fn request_logger_of_kafka_logs_requests_without_their_bodies() {
+    let dir = tempfile::tempdir().unwrap();
+    let (controller, brokers) = start(dir.path(), &[], &[&[]]);
+    let broker = &brokers[0];
+    assert!(!broker.errors().contains("completed a request"));
+    let enable = "config set --loggers 1 kafka.request.logger=DEBUG";
+    ottla(broker, enable, "").unwrap();
+    ottla(broker, "produce t", "private\n").unwrap();
+    let log = until("the request", || {
+        Some(broker.errors()).filter(|it| it.contains("completed a request api=Produce"))
+    });
+    assert!(log.contains("User:ANONYMOUS") && !log.contains("private"));
+
+    let error = ottla(&controller, enable, "").unwrap_err();
+    assert!(error.contains("a controller listener"), "{error}");
 }
