@@ -28,7 +28,7 @@ mod security;
 mod spelling;
 mod unapplied;
 
-pub(crate) use acted_on::{RACK_AWARE_SELECTOR, acts_on};
+pub(crate) use acted_on::acts_on;
 pub use environment::Environment;
 pub use error::ConfigError;
 pub use own_keys::LogFormat;
@@ -363,6 +363,12 @@ impl BrokerConfig {
     #[must_use]
     pub fn get_ms(&self, name: &str) -> Duration {
         Duration::from_millis(u64::try_from(self.get_i64(name)).unwrap_or(0))
+    }
+
+    /// Whether `replica.selector.class` sends consumers to followers.
+    pub(crate) fn reads_by_rack(&self) -> bool {
+        let class = self.entries.get("replica.selector.class");
+        class.is_some_and(|class| class.trim() == acted_on::RACK_AWARE_SELECTOR)
     }
 
     /// The value of a boolean key; false if it has none.

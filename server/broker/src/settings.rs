@@ -10,7 +10,7 @@ use ottla_core::{
 };
 
 use crate::{
-    config::{BrokerConfig, RACK_AWARE_SELECTOR, SecuritySettings},
+    config::{BrokerConfig, SecuritySettings},
     coordinator::GroupSettings,
     loggers::Loggers,
     metadata::MetadataSettings,
@@ -79,7 +79,7 @@ impl BrokerSettings {
             fetch_session_slots: config.get_usize("max.incremental.fetch.session.cache.slots"),
             fetch_session_idle_min: FETCH_SESSION_IDLE_MIN,
             fetch_max_bytes: config.get_usize("fetch.max.bytes"),
-            reads_by_rack: reads_by_rack(config),
+            reads_by_rack: config.reads_by_rack(),
             loggers: Loggers::default(),
             secret_keys: config.secret_keys.clone(),
             security: config.security.clone(),
@@ -218,12 +218,6 @@ fn storage(config: &BrokerConfig, layers: &Layers<'_>) -> StorageSettings {
         cordoned_log_dirs: config.cordoned_log_dirs(),
         ..StorageSettings::new(config.node_id, config.log_dirs.clone())
     }
-}
-
-/// Whether `replica.selector.class` sends consumers to followers.
-pub(crate) fn reads_by_rack(config: &BrokerConfig) -> bool {
-    let class = config.entries.get("replica.selector.class");
-    class.is_some_and(|class| class.trim() == RACK_AWARE_SELECTOR)
 }
 
 #[cfg(test)]

@@ -175,7 +175,7 @@ fn fetch_settings(config: &BrokerConfig) -> FetchSettings {
     let bytes = |name| i32::try_from(config.get_i64(name)).unwrap_or(i32::MAX);
     let metadata = bytes("controller.quorum.fetch.max.bytes");
     FetchSettings {
-        serves_consumers: crate::settings::reads_by_rack(config),
+        serves_consumers: config.reads_by_rack(),
         wait: config.get_ms("replica.fetch.wait.max.ms"),
         metadata_wait: config.get_ms("controller.quorum.fetch.timeout.ms") / 4,
         pause_max: config.get_ms("replica.fetch.backoff.ms"),
