@@ -84,16 +84,14 @@ pub(super) async fn report_disk<I: Io>(
     }
     let (io, metadata) = (io.clone(), metadata.clone());
     storage.spawn_background("remote-disk-report", async move {
-        let mut published = metadata.cache.subscribe();
+        let mut image = metadata.cache.watch_image();
         loop {
-            let is_needed = outcome(&metadata, &disk).is_none();
-            if is_needed {
+            if outcome(&metadata, &disk).is_none() {
                 send(&metadata, std::slice::from_ref(&disk)).await;
-                io.timeout(RESEND_INTERVAL, published.recv()).await;
-            } else {
-                let _ = published.recv().await;
+                io.timeout(RESEND_INTERVAL, image.changed()).await;
+            } else if image.changed().await.is_err() {
+                return;
             }
-            published = published.resubscribe();
         }
     });
     Ok(())
