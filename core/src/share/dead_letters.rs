@@ -70,18 +70,33 @@ fn group_value<'a>(image: &'a MetadataImage, group: &Str, key: &str) -> Option<&
     image.config(&resource, key).map(str::trim)
 }
 
-/// The group's dead-letter topic, if it names one and the cluster has the feature.
-#[must_use]
-pub fn topic_of<'a>(image: &'a MetadataImage, group: &Str) -> Option<&'a str> {
-    let name = group_value(image, group, TOPIC_NAME).filter(|name| !name.is_empty())?;
-    (image.feature(SHARE_VERSION) >= DEAD_LETTER_SHARE_VERSION_MIN).then_some(name)
+fn topic_of<'a>(image: &'a MetadataImage, group: &Str) -> Option<&'a str> {
+    group_value(image, group, TOPIC_NAME).filter(|name| !name.is_empty())
 }
 
-/// Whether the group names a dead-letter topic that the cluster's `share.version` rules out.
-#[must_use]
-pub fn lacks_feature(image: &MetadataImage, group: &Str) -> bool {
-    let name = group_value(image, group, TOPIC_NAME);
-    name.is_some_and(|name| !name.is_empty()) && topic_of(image, group).is_none()
+/// Which of a group's records get dead letters.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Scope {
+    /// The group names no dead-letter topic.
+    #[default]
+    None,
+    /// The cluster's `share.version` is too low. Records from before a downgrade keep waiting.
+    Waiting,
+    /// Every record that the group gives up.
+    All,
+}
+
+impl Scope {
+    #[must_use]
+    pub fn of(image: &MetadataImage, group: &Str) -> Self {
+        match topic_of(image, group) {
+            None => Self::None,
+            Some(_) if image.feature(SHARE_VERSION) < DEAD_LETTER_SHARE_VERSION_MIN => {
+                Self::Waiting
+            }
+            Some(_) => Self::All,
+        }
+    }
 }
 
 /// Why a group's dead letters cannot be written now. Their records keep waiting.

@@ -82,8 +82,8 @@ pub struct ShareConfig {
     pub is_read_committed: bool,
     /// `share.renew.acknowledge.enable`
     pub allows_renewal: bool,
-    /// Whether the group has a [dead-letter topic](dead_letters). The partition's driver sets it.
+    /// Which records get [dead letters](dead_letters). The partition's driver sets it.
     #[doc(hidden)]
     #[serde(skip)]
-    pub has_dead_letter_topic: bool,
+    pub dead_letters: dead_letters::Scope,
 }

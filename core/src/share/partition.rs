@@ -22,7 +22,8 @@ use core::ops::Range;
 use ottla_wire::{ErrorCode, Str};
 
 use super::{
-    RecordState, ShareConfig, StateBatch, StoredState, acquire::suspect_threshold, ranges::Ranges,
+    RecordState, ShareConfig, StateBatch, StoredState, acquire::suspect_threshold,
+    dead_letters::Scope, ranges::Ranges,
 };
 use crate::{marks, time::Instant};
 
@@ -62,9 +63,9 @@ impl Delivery {
 
     /// The record is given up.
     pub(super) fn failed(&self, config: &ShareConfig) -> Self {
-        self.ended(match config.has_dead_letter_topic {
-            true => RecordState::Archiving,
-            false => RecordState::Archived,
+        self.ended(match config.dead_letters {
+            Scope::All => RecordState::Archiving,
+            Scope::None | Scope::Waiting => RecordState::Archived,
         })
     }
 
@@ -278,7 +279,7 @@ impl SharePartition {
                 // The lock duration may have been lowered.
                 self.next_expiry = self.next_expiry.min(Some(until));
             }
-            if kind == REJECT && config.has_dead_letter_topic {
+            if kind == REJECT && config.dead_letters == Scope::All {
                 self.note_rejected(range.clone());
             }
             self.change(range, |held| {

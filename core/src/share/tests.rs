@@ -18,7 +18,7 @@ pub(super) const CONFIG: ShareConfig = ShareConfig {
     offset_reset: OffsetReset::Earliest,
     is_read_committed: false,
     allows_renewal: true,
-    has_dead_letter_topic: false,
+    dead_letters: dead_letters::Scope::None,
 };
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;

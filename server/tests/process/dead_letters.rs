@@ -295,18 +295,56 @@ fn unusable_name_and_downgrade_are_reported() {
     let listed = Command::new(binary()).args(list).output().unwrap();
     assert!(String::from_utf8_lossy(&listed.stderr).contains("does not start with dlq."));
 
-    let downgrade = UpdateFeaturesRequest {
+    downgrade(&broker, 1);
+    let warning = "gets no dead letters";
+    until(warning, || broker.errors().contains(warning).then_some(()));
+    assert!(doctor(&broker).contains("gets no dead letters at share.version 1"));
+    downgrade(&broker, 0);
+    until("the warning at level 0", || {
+        doctor(&broker)
+            .contains("gets no dead letters at share.version 0")
+            .then_some(())
+    });
+}
+
+#[test]
+fn record_that_waits_at_a_downgrade_gets_its_dead_letter() {
+    let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
+    let data = dir.path().join("data");
+    let broker = Process::start(&data, port, &KEYS);
+    ottla(&broker, "produce jobs", "bad1\n").unwrap();
+    assert_eq!(consume_until(&broker, "bad1"), ["bad1"]);
+    downgrade(&broker, 1);
+    let warning = "gets no dead letters";
+    until(warning, || broker.errors().contains(warning).then_some(()));
+    ottla(&broker, "produce jobs", "bad2\n").unwrap();
+    assert_eq!(consume_until(&broker, "bad2"), ["bad2"]);
+    broker.kill();
+
+    let broker = Process::start(&data, port, &KEYS);
+    let create = "topic create dlq.jobs -c errors.deadletterqueue.group.enable=true";
+    ottla(&broker, create, "").unwrap();
+    ottla(&broker, "produce jobs", "later\n").unwrap();
+    assert_eq!(consume_until(&broker, "later"), ["later"]);
+    let listed = until("the dead letter", || {
+        let listed = ottla(&broker, "group dead-letters workers", "").unwrap();
+        listed.contains("0:0").then_some(listed)
+    });
+    let lines = listed.lines().skip(1);
+    let offsets = Vec::from_iter(lines.filter_map(|it| it.split_whitespace().nth(3)));
+    assert_eq!(offsets, ["0"], "{listed}");
+}
+
+fn downgrade(broker: &Process, level: i16) {
+    let request = UpdateFeaturesRequest {
         feature_updates: vec![FeatureUpdateKey {
             feature: "share.version".into(),
-            max_version_level: 1,
+            max_version_level: level,
             upgrade_type: 2,
             ..Default::default()
         }],
         ..Default::default()
     };
-    let response = Raw::connect(broker.port).call(2, &downgrade);
+    let response = Raw::connect(broker.port).call(2, &request);
     assert_eq!(response.error_code, 0, "{response:?}");
-    let warning = "gets no dead letters";
-    until(warning, || broker.errors().contains(warning).then_some(()));
-    assert!(doctor(&broker).contains(warning));
 }

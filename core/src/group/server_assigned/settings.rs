@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Assignor, GroupType};
 use crate::{
     config::{Entries, Layers, Value},
-    share::{OffsetReset, ShareConfig},
+    share::{OffsetReset, ShareConfig, dead_letters::Scope},
     time::Duration,
 };
 
@@ -172,7 +172,7 @@ impl GroupOptions {
                     .unwrap_or(OffsetReset::Latest),
                 is_read_committed: is("share.isolation.level", "read_committed"),
                 allows_renewal: !is("share.renew.acknowledge.enable", "false"),
-                has_dead_letter_topic: false,
+                dead_letters: Scope::None,
             },
         }
     }

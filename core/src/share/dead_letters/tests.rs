@@ -17,7 +17,7 @@ const RELEASE: i8 = 2;
 const REJECT: i8 = 3;
 const LOG_END: i64 = 6;
 const WITH_TOPIC: ShareConfig = ShareConfig {
-    has_dead_letter_topic: true,
+    dead_letters: Scope::All,
     delivery_limit: 2,
     ..CONFIG
 };
@@ -139,6 +139,26 @@ fn dead_letter_is_due_once_its_record_is_stored_as_archiving() {
         (world.stored.start_offset, world.partition.is_idle()),
         (3, true)
     );
+}
+
+#[test]
+fn downgrade_keeps_the_waiting_records_and_adds_none() {
+    let downgraded = ShareConfig {
+        dead_letters: Scope::Waiting,
+        ..WITH_TOPIC
+    };
+    let mut world = World::new();
+    world.consume(REJECT);
+    world.store();
+    world.partition.configure(downgraded);
+    world.consume(REJECT);
+    world.store();
+    world.partition = SharePartition::new(downgraded, &world.stored, 0, 0);
+    world.partition.configure(downgraded);
+    assert_eq!(world.partition.start_offset(), 0);
+    world.write_letters(true);
+    world.store();
+    assert_eq!((world.letters, world.stored.start_offset), ([0].into(), 2));
 }
 
 #[test]

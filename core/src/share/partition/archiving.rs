@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use super::{Ranges, RecordState, ShareConfig, SharePartition};
-use crate::share::dead_letters::Undeliverable;
+use crate::share::dead_letters::{Scope, Undeliverable};
 
 impl SharePartition {
     pub(super) fn note_rejected(&mut self, range: Range<i64>) {
@@ -69,7 +69,7 @@ impl SharePartition {
     /// Applies the group's settings. Without a dead-letter topic, no record waits for one.
     pub(in crate::share) fn configure(&mut self, config: ShareConfig) {
         self.config = config;
-        if !config.has_dead_letter_topic {
+        if config.dead_letters == Scope::None {
             self.on_dead_letters_committed(core::slice::from_ref(&self.window.clone()));
         }
     }

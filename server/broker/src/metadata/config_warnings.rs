@@ -8,7 +8,7 @@ use ottla_core::{
     metadata::{
         ConfigResource, MetadataDelta, MetadataImage, ResourceType, features::SHARE_VERSION,
     },
-    share::dead_letters,
+    share::dead_letters::Scope,
 };
 use tracing::warn;
 
@@ -41,7 +41,7 @@ pub(crate) fn warn_of_configs(node_id: i32, image: &MetadataImage, delta: &Metad
                     }
                 }
             }
-            ResourceType::Group if dead_letters::lacks_feature(image, &resource.name) => warn!(
+            ResourceType::Group if Scope::of(image, &resource.name) == Scope::Waiting => warn!(
                 group = name,
                 "the group gets no dead letters until share.version is upgraded to 2"
             ),

@@ -9,7 +9,7 @@ use ottla_core::{
     partition::{FetchQuery, Input, Isolation},
     share::{
         ShareKey,
-        dead_letters::{self, Destination, LetterBatch, Obstacle, TOPIC_ENABLE, Undeliverable},
+        dead_letters::{Destination, LetterBatch, Obstacle, Scope, TOPIC_ENABLE, Undeliverable},
     },
 };
 use ottla_io::Io;
@@ -58,8 +58,8 @@ impl<I: Io> DeadLetters<I> {
         }
     }
 
-    pub(super) fn are_enabled(&self, group: &Str) -> bool {
-        dead_letters::topic_of(&self.metadata.cache.image(), group).is_some()
+    pub(super) fn scope(&self, group: &Str) -> Scope {
+        Scope::of(&self.metadata.cache.image(), group)
     }
 
     /// Writes one batch for the first of the `due` records. Backs off if that makes no progress.

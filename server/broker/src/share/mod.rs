@@ -100,7 +100,7 @@ impl<I: Io> Shares<I> {
     /// The settings of the group's share partitions.
     fn partition_config(&self, group: &Str) -> ShareConfig {
         ShareConfig {
-            has_dead_letter_topic: self.dead_letters.are_enabled(group),
+            dead_letters: self.dead_letters.scope(group),
             ..self.config(group)
         }
     }

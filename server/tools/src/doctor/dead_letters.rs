@@ -20,10 +20,11 @@ pub(super) async fn check(
     findings: &mut Findings,
 ) -> Result<(), AdminError> {
     let level = admin.feature_level(SHARE_VERSION).await?;
-    if level == 0 {
-        return Ok(());
-    }
-    let groups = admin.list_configured_groups().await?;
+    let groups = match admin.list_configured_groups().await {
+        // A Kafka without share groups may be too old to list them.
+        Err(_) if level == 0 => return Ok(()),
+        groups => groups?,
+    };
     let topics = admin.list_topics().await?;
     for group in &groups {
         let Some(topic) = topic_of(admin, group).await? else {
