@@ -18,6 +18,10 @@ use crate::{
 /// Long enough for a group to start, and short compared with the one-minute metadata refresh.
 const CREATE_PARTITIONS_DELAY: Duration = Duration::from_secs(8);
 
+/// The end of a long run, in which the store works. Each of its faults restarts a range, so a loader
+/// that has detected the new partition is only then certain to load it.
+const FAULT_FREE_TIME: Duration = Duration::from_secs(20);
+
 pub(crate) async fn operate(at: ProcessContext, world: World) {
     let connected = Client::new(at.io.clone(), [&at.bootstrap], client("operator"));
     let Ok(admin) = connected.map(Admin::with_client) else {
@@ -25,6 +29,9 @@ pub(crate) async fn operate(at: ProcessContext, world: World) {
     };
     let mut random = SimRandom::new(at.io.random_u64(), "operator");
     if world.setting.is_followed_for_long() {
+        let now = at.io.now().monotonic;
+        let faults_end = now.after(world.setting.duration - FAULT_FREE_TIME);
+        world.backend.at(now).faults_end = Some(faults_end);
         // Let the loaders see the old partition count first.
         at.io.sleep(CREATE_PARTITIONS_DELAY).await;
     }

@@ -60,7 +60,10 @@ impl World {
     /// Marks the end of production, and schedules the end of store faults.
     pub(crate) fn end_writing(&self, now: Instant) {
         self.history().written = Some(now);
-        self.backend.at(now).faults_end = Some(now.after(FAULT_TAIL));
+        self.backend
+            .at(now)
+            .faults_end
+            .get_or_insert(now.after(FAULT_TAIL));
     }
 
     /// Whether a load that started at `started` ran after all faults, delayed requests and records.
