@@ -29,8 +29,10 @@ pub(crate) struct Model {
     committed_at: BTreeMap<i64, u64>,
     /// How long tombstones and markers must stay, in nanoseconds.
     delete_retention: u64,
-    /// How much earlier any server can end that time, because another has stamped the horizon.
-    clock_spread: u64,
+    /// How much earlier any replica can end that time, because its own clock has jumped.
+    lead_max: u64,
+    /// That time for each replica whose files are not checked yet. Others may have copied them.
+    unchecked_leads: BTreeMap<i32, u64>,
     /// The tombstones and markers that some replica was right to remove. Followers may copy that.
     expired: BTreeSet<i64>,
     /// The highest log start offset of any replica.
@@ -51,8 +53,8 @@ pub(crate) struct Model {
     inherited_end: i64,
 }
 
-/// The virtual time of a check, and how far the clock of the broker that removes records can be
-/// ahead of the one that has set their delete horizon. Both are in nanoseconds.
+/// The virtual time of a check, and how far the clock of the broker that removes records can have
+/// jumped since it set their delete horizon. Both are in nanoseconds.
 #[derive(Clone, Copy)]
 struct CheckTime {
     at: u64,
@@ -89,7 +91,7 @@ impl Model {
         // The read may come from any replica.
         let now = CheckTime {
             at: now,
-            lead: self.clock_spread,
+            lead: self.lead_max,
         };
         let is_marker = |offset: &i64| {
             self.log
@@ -218,9 +220,10 @@ impl Model {
         (id, disk): (i32, &DiskDevice),
         dir: &str,
         (start, end): (i64, i64),
-        now: CheckTime,
+        at: u64,
     ) -> Result<(), String> {
         if self.appending.contains(&id) {
+            self.unchecked_leads.remove(&id);
             return Ok(());
         }
         let (mut first, mut absent) = (None, end);
@@ -237,6 +240,7 @@ impl Model {
         if absent == *checked || start >= end {
             self.appending
                 .extend((start < end && end >= self.cleaned_end).then_some(id));
+            self.unchecked_leads.remove(&id);
             return Ok(());
         }
         let files = disk.dir_contents(dir);
@@ -244,6 +248,8 @@ impl Model {
             return Ok(());
         }
         *checked = absent;
+        let lead = self.unchecked_leads.values().max().copied().unwrap_or(0);
+        self.unchecked_leads.remove(&id);
         // A follower may now copy compacted batches.
         self.appending.clear();
         self.cleaned_end = self.end;
@@ -253,7 +259,7 @@ impl Model {
             committed.for_each(|(header, batch)| replica.push(&header, batch));
         });
         comparisons::count(NAME);
-        self.check_replica(&replica, (start, end), now)?;
+        self.check_replica(&replica, (start, end), CheckTime { at, lead })?;
         let removed = self.log.records.range(start..end).filter(|(offset, it)| {
             (it.visibility == Visibility::Marker || it.record.value.is_none())
                 && !replica.records.contains_key(offset)
@@ -330,6 +336,12 @@ impl Models {
             else {
                 continue;
             };
+            // A cleaner sets the horizons itself, so no other node's clock matters.
+            let lead = cluster
+                .server(id)
+                .map_or(0, |it| it.clock.lead_over(&it.clock));
+            model.lead_max = model.lead_max.max(lead);
+            let was_checked = model.unchecked_leads.insert(id, lead).is_none();
             // The fault has removed these records. The replica is checked again once it has
             // fetched them, or at once if it fails to notice.
             if handle.first_lost_offset().is_some() && cluster.losses.is_mishandled(dir, id) {
@@ -345,7 +357,6 @@ impl Models {
                 model.restart(history, offsets.log_end);
             }
 
-            model.clock_spread = cluster.clocks.lead_over(&cluster.clocks);
             let start = handle.earliest_offset().unwrap_or(0);
             let was_observed =
                 model.replicas.contains_key(&id) && !model.unobserved_since.contains_key(&id);
@@ -357,6 +368,9 @@ impl Models {
             let committed_at = model.unobserved_since.remove(&id).unwrap_or(now);
             let state = (offsets.high_watermark, handle.size());
             if std::mem::replace(&mut model.replicas.entry(id).or_default().0, state) == state {
+                if was_checked {
+                    model.unchecked_leads.remove(&id);
+                }
                 continue;
             }
             let fail = |detail| format!("{dir} on broker {id}: {detail}");
@@ -369,11 +383,8 @@ impl Models {
                 continue;
             }
             let span = (offsets.log_start, offsets.high_watermark.min(model.end));
-            let lead = cluster
-                .server(id)
-                .map_or(0, |it| it.clock.lead_over(&cluster.clocks));
             model
-                .check_if_changed((id, disk), dir, span, CheckTime { at: now, lead })
+                .check_if_changed((id, disk), dir, span, now)
                 .map_err(fail)?;
         }
         Ok(())
