@@ -66,13 +66,28 @@ impl Oldest {
     fn check(self, (ms, bytes): Limits, now: i64) -> Option<String> {
         comparisons::add(OVERDUE, ms.or(bytes).is_some().into());
         let (age, rest) = (now - self.newest_timestamp, self.rest);
-        let is_overdue = ms.is_some_and(|it| age - CHECK_INTERVAL_MS_MAX > it)
-            || bytes.is_some_and(|it| rest > it);
+        let is_overdue = self.exceeds((ms, bytes), now - CHECK_INTERVAL_MS_MAX);
         is_overdue.then(|| format!("is {age} ms old, and {rest} bytes follow it"))
+    }
+
+    fn exceeds(self, (ms, bytes): Limits, now: i64) -> bool {
+        ms.is_some_and(|it| now - self.newest_timestamp > it)
+            || bytes.is_some_and(|it| self.rest > it)
     }
 }
 
 impl Harness {
+    /// Whether a single node has a segment that exceeds its topic's retention.
+    pub(super) fn has_expired_segment(&self) -> bool {
+        let (scenario, server) = (self.scenario(), &self.servers()[0]);
+        let now = server.node().wall().at(self.world().clock().now());
+        scenario.topics.iter().any(|topic| {
+            (0..topic.partitions)
+                .filter_map(|index| Oldest::on_disk(server, &format!("{}-{index}", topic.name)))
+                .any(|it| it.exceeds(scenario.retention(topic), now))
+        })
+    }
+
     /// A segment of the replica of broker `id` that should have been deleted by `now`.
     pub(super) fn overdue_segment(&self, id: i32, dir: &str, now: i64) -> Option<Finding> {
         let scenario = self.scenario();

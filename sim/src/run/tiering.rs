@@ -24,7 +24,11 @@ impl Harness {
             if !self.wait_for_uploads().await || !expires {
                 return;
             }
-            self.world().clock().sleep(LOCAL_DELETION_TIME).await;
+            let clock = self.world().clock();
+            let deadline = clock.now() + LOCAL_DELETION_TIME.as_nanos() as u64;
+            while self.has_expired_segment() && clock.now() < deadline {
+                clock.sleep(Duration::from_millis(100)).await;
+            }
         }
     }
 

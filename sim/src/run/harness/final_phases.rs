@@ -76,6 +76,7 @@ impl Harness {
             }
         }
         self.stops().writers.send_replace(true);
+        let settling_since = self.world().clock().now();
         self.check_groups().await;
         self.stops().groups.send_replace(true);
         let produced = self.all_done(|role| !role.reads_to_the_end() && role != Role::Copier);
@@ -95,7 +96,7 @@ impl Harness {
             self.wait_for_group_to_catch_up().await;
         }
         if !self.has_shared_damage() {
-            self.check_idle_cluster().await;
+            self.check_idle_cluster(settling_since).await;
         } else if self.scenario().write_restriction().is_none() {
             self.write_to_every_partition().await;
         }
@@ -123,10 +124,10 @@ impl Harness {
     }
 
     /// The liveness checks that follow the workload's last write.
-    async fn check_idle_cluster(&self) {
+    async fn check_idle_cluster(&self, settling_since: u64) {
         let has_group = self.workload().members > 0;
         if has_group && self.scenario().expect.idle_checks {
-            self.check_group_stays_stable().await;
+            self.check_group_stays_stable(settling_since).await;
             self.record_idle_retention().await;
         }
         if self.scenario().write_restriction().is_some() {
@@ -293,10 +294,12 @@ impl Harness {
     /// Leaves the group undisturbed for more than two session timeouts, during which it must not
     /// rebalance. A broker that is paused for that long must not expire members for the heartbeats
     /// it missed.
-    async fn check_group_stays_stable(&self) {
+    async fn check_group_stays_stable(&self, settling_since: u64) {
         let clock = self.world().clock();
+        // This is the bound under test. A group that looks stable may still have a dead member.
+        let allowed = GROUP_STABILIZE_TIME + self.workload().extra_rebalance_time();
         clock
-            .sleep(GROUP_STABILIZE_TIME + self.workload().extra_rebalance_time())
+            .sleep_until(settling_since + allowed.as_nanos() as u64)
             .await;
         self.record_quiet_period(true);
         // A stream's label determines its values, so labels must not change.
