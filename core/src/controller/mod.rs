@@ -48,6 +48,7 @@ mod names;
 mod partitions;
 mod placement;
 pub(crate) mod probe;
+mod producer_ids;
 mod quotas;
 mod random;
 mod reachability;
@@ -368,7 +369,7 @@ impl Controller {
             Request::AllocateProducerIds {
                 broker_id,
                 broker_epoch,
-            } => self.allocate_producer_ids(broker_id, broker_epoch)?,
+            } => self.allocate_producer_ids(now.wall, broker_id, broker_epoch)?,
             Request::RegisterController(request) => cluster.register_controller(request)?,
             Request::UnregisterController { controller_id } => {
                 cluster.unregister_controller(controller_id)?
@@ -415,31 +416,6 @@ impl Controller {
             Request::ExpireToken(it) => {
                 cluster.expire_token(now.wall, (&it.0.hmac, &it.1), it.0.expiry_time_period_ms)?
             }
-        })
-    }
-
-    fn allocate_producer_ids(
-        &self,
-        broker_id: i32,
-        broker_epoch: Option<i64>,
-    ) -> Result<Decision, RequestError> {
-        let registered = self.image().broker(broker_id).map(|broker| broker.epoch);
-        if broker_epoch.is_some() && broker_epoch != registered {
-            return Err(brokers::STALE_EPOCH);
-        }
-        let first = self.image().next_producer_id();
-        let record = ottla_wire::metadata::ProducerIdsRecord {
-            broker_id,
-            broker_epoch: registered.unwrap_or(-1),
-            next_producer_id: first + PRODUCER_ID_BLOCK_SIZE,
-            ..Default::default()
-        };
-        Ok(Decision {
-            records: Vec::from([record.into()]),
-            response: Response::ProducerIds(ProducerIdBlock {
-                first,
-                length: PRODUCER_ID_BLOCK_SIZE,
-            }),
         })
     }
 
