@@ -27,6 +27,8 @@ pub(crate) struct CommittedLog {
     /// That winner may have copied the batches below this offset after they were compacted because
     /// of later ones, which it lacks.
     rewound_to: i64,
+    /// Whether no batch was committed since that election.
+    pub(super) is_inherited: bool,
 }
 
 /// One producer after a replay.
@@ -79,11 +81,12 @@ impl CommittedLog {
         }
         self.end = end;
         self.has_gap |= self.end < local.start;
-        self.history = history;
+        (self.history, self.is_inherited) = (history, true);
     }
 
     fn push(&mut self, header: BatchHeader) {
         self.has_gap |= header.base_offset > self.end;
+        self.is_inherited = false;
         self.end = header.next_offset();
         self.headers.push(header);
     }

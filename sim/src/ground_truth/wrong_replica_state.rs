@@ -113,7 +113,10 @@ impl GroundTruth {
         let (dir, partition) = self.partitions.get(&key)?;
         let (log, offsets) = (self.logs.get_mut(&key)?, handle.offsets_if_open()?);
         let history = history_of(&self.cluster.losses, &self.partitions, id, handle)?;
-        if log.history < history {
+        // An unclean winner can still lose a tail that it had not synced. `incomplete_replica`
+        // checks what it had.
+        let has_lost_tail = log.is_inherited && partition.leader == id && offsets.log_end < log.end;
+        if log.history < history || has_lost_tail {
             log.rewind(history, offsets.log_start..offsets.log_end, |it| {
                 handle.epoch_of(it)
             });
