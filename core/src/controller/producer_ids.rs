@@ -1,6 +1,6 @@
 //! Allocates blocks of producer ids.
 //!
-//! A restored controller has forgotten its later blocks, but logs and tiered storage may still have
+//! A restored controller has forgotten its later blocks, but the brokers' logs may still have
 //! their producers. A new producer with such an id could have its first batches acknowledged as
 //! duplicates, and lost. Not every restore can be recognised, but each needs an election. After the
 //! first quorum epoch, the clock therefore chooses the block: there is one for each millisecond.

@@ -435,6 +435,27 @@ fn feature_update_is_validated_against_supported_levels_and_upgrade_type() {
 }
 
 #[test]
+fn producer_ids_follow_the_clock_after_the_first_epoch() {
+    let mut fixture = Fixture::leading();
+    for (epoch, wall, expected) in [
+        (1, 70, 0),
+        (2, 70, 70_000),
+        (2, 70, 71_000),
+        (3, -5, 72_000),
+        (3, 90, 90_000),
+        (3, i64::MAX, 8_000_000_000_000_000),
+        (3, i64::MAX, 8_000_000_000_001_000),
+    ] {
+        fixture.controller.role = Role::Active { epoch };
+        fixture.now.wall.0 = wall;
+        match fixture.call(PRODUCER_IDS).unwrap() {
+            Response::ProducerIds(got) => assert_eq!(got.first, expected),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
 fn producer_id_blocks_do_not_overlap() {
     let mut fixture = Fixture::leading();
     for block in 0..3 {

@@ -13,6 +13,7 @@ use ottla_io::{Clock, real};
 use crate::{
     broker::{Process, binary, errors_of, piped},
     cluster::Ports,
+    dead_letters::ottla,
     misconfigured_nodes::TIMEOUT,
 };
 
@@ -304,6 +305,26 @@ fn killed_broker_refuses_a_restored_controller_until_the_loss_is_accepted() {
         2,
         "later and moved"
     );
+}
+
+#[test]
+fn new_producer_of_a_restored_controller_is_not_taken_for_an_earlier_one() {
+    let hosts = Hosts::new();
+    let [controller, broker] = hosts.pair();
+    hosts.ask(1, "partition reassign orders:0=2");
+    assert!(wait(|| !hosts.data(1).join("orders-0").exists()));
+    controller.freeze();
+    hosts.copy("data1", "backup");
+    controller.resume();
+    ottla(&controller, "produce orders", "first\n").unwrap();
+    drop([broker, controller]);
+    hosts.copy("backup", "data1");
+    fs::remove_dir_all(hosts.data(2).join(METADATA)).unwrap();
+    let [controller, _broker] = [1, 2].map(|host| hosts.start(host));
+    hosts.wait_until_healthy(2);
+    ottla(&controller, "produce orders", "second\n").unwrap();
+    let read = ottla(&controller, "consume orders --from-beginning --exit", "");
+    assert_eq!(read.unwrap(), "first\nsecond\n");
 }
 
 #[test]

@@ -190,10 +190,8 @@ fn acknowledged_changes_are_visible_immediately_and_survive_a_restart() {
         );
         assert!(node.metadata.cache.image().topic_configs("gone").is_empty());
         // The previous run's producer id block is never reused.
-        assert_eq!(
-            node.metadata.controller.next_producer_id().await.unwrap(),
-            first + 1000
-        );
+        let next = node.metadata.controller.next_producer_id().await.unwrap();
+        assert!(next >= first + 1000 && next % 1000 == 0, "{next}");
         node.stop().await;
     });
 }
