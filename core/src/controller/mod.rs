@@ -131,6 +131,9 @@ pub struct Controller {
     /// Also in the trailer.
     #[serde(skip)]
     leases: leases::Leases,
+    /// Set to replay a run of cb0bf6a7, whose producer ids ignored the clock.
+    #[serde(skip)]
+    pub(crate) has_consecutive_producer_ids: bool,
 }
 
 impl Controller {
@@ -148,6 +151,7 @@ impl Controller {
             token_sweep: tokens::TokenSweep::default(),
             recovery: recovery::Recovery::default(),
             leases: leases::Leases::default(),
+            has_consecutive_producer_ids: false,
         }
     }
 

@@ -29,7 +29,7 @@ impl Controller {
             return Err(brokers::STALE_EPOCH);
         }
         let mut first = self.image().next_producer_id();
-        if self.active_epoch() > Some(1) {
+        if self.active_epoch() > Some(1) && !self.has_consecutive_producer_ids {
             first = first.max(now.0.clamp(0, MILLISECONDS_MAX) * PRODUCER_ID_BLOCK_SIZE);
         }
         let record = ProducerIdsRecord {

@@ -198,7 +198,10 @@ impl Replay<'_> {
             let what = "the state before the input differs from the recorded snapshot";
             self.differ(at, what, [None, None]);
         }
-        let machine = Machine::restore(at.machine.kind, state).ok();
+        let mut machine = Machine::restore(at.machine.kind, state).ok();
+        if let Some(Machine::Controller(controller)) = &mut machine {
+            controller.has_consecutive_producer_ids = self.report.run.layout == RELEASED_LAYOUT;
+        }
         match &machine {
             None => self.differ(at, UNDECODABLE, [None, None]),
             Some(_) if is_same == Some(true) => {}

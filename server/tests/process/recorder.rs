@@ -324,15 +324,16 @@ fn recordings_of_three_nodes_explain_a_leader_change_or_name_the_node_that_can()
     );
 }
 
-/// The fixture has two runs of one node, which created a topic and shut down cleanly.
+/// Each fixture has two runs of one node, which created a topic and shut down cleanly. In the
+/// second fixture, each run also allocated producer ids.
 #[test]
 fn recording_of_an_earlier_release_replays_whole() {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/released");
-    let report = ok(&fixtures, "replay recording-cb0bf6a7");
-    assert!(
-        report.contains("81 inputs replayed with identical outputs"),
-        "{report}"
-    );
+    for (name, inputs) in [("cb0bf6a7", 81), ("cb0bf6a7-producers", 80)] {
+        let report = ok(&fixtures, &format!("replay recording-{name}"));
+        let expected = format!("{inputs} inputs replayed with identical outputs");
+        assert!(report.contains(&expected), "{report}");
+    }
 }
 
 #[test]
