@@ -18,8 +18,8 @@ use crate::{
 /// Long enough for a group to start, and short compared with the one-minute metadata refresh.
 const CREATE_PARTITIONS_DELAY: Duration = Duration::from_secs(8);
 
-/// The end of a long run, in which the store works. Each of its faults restarts a range, so a loader
-/// that has detected the new partition is only then certain to load it.
+/// The end of a long run, in which the store works. Each of its faults restarts a range, so a
+/// loader that has detected the new partition is only then certain to load it.
 const FAULT_FREE_TIME: Duration = Duration::from_secs(20);
 
 pub(crate) async fn operate(at: ProcessContext, world: World) {
