@@ -58,6 +58,14 @@ impl GroundTruth {
         Duration::from_nanos(self.cluster.clocks.lead_over(&self.cluster.clocks))
     }
 
+    /// Whether a transactional id can expire in this idle time, which a wall clock measures.
+    pub(crate) fn may_expire_id(&self, idle: Duration) -> bool {
+        let measured = (idle + self.clock_spread()).as_millis();
+        let scenario = &self.cluster.scenario;
+        let mut limits = scenario.broker_values("transactional.id.expiration.ms");
+        limits.any(|it| it.parse().is_ok_and(|limit: u128| measured >= limit))
+    }
+
     /// How far a wall clock that reads `wall` is ahead of virtual time, in milliseconds.
     pub(crate) fn clock_offset(&self, wall: i64) -> i64 {
         wall - millis(self.cluster.clock.now())

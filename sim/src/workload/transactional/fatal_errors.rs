@@ -33,8 +33,10 @@ impl IdleSince {
             true => Duration::ZERO,
             false => ground_truth::with(|it| it.clock_spread()).unwrap_or_default(),
         };
-        now.at.since(self.at) + skew >= TIMEOUT
-            || ground_truth::with(|it| it.has_intact_transactions()) != Some(true)
+        let idle = now.at.since(self.at);
+        idle + skew >= TIMEOUT
+            || ground_truth::with(|it| it.has_intact_transactions() && !it.may_expire_id(idle))
+                != Some(true)
     }
 
     /// A commit of `ottla-client` that began at `sent` has succeeded.
