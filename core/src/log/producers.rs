@@ -74,12 +74,14 @@ impl ProducerEntry {
     /// transactional producer it is the time of the last append, because tools take an old
     /// timestamp for the sign of a hanging transaction.
     pub(crate) fn described_timestamp(&self) -> i64 {
-        let is_transactional =
-            self.coordinator_epoch >= 0 || self.current_txn_first_offset.is_some();
         match self.recent[..usize::from(self.recent_count)].last() {
-            Some(batch) if !is_transactional => batch.timestamp,
+            Some(batch) if !self.is_transactional() => batch.timestamp,
             _ => self.last_timestamp,
         }
+    }
+
+    fn is_transactional(&self) -> bool {
+        self.coordinator_epoch >= 0 || self.current_txn_first_offset.is_some()
     }
 
     const EMPTY: Self = Self {
@@ -470,6 +472,12 @@ impl Producers {
             aborted: !marker.commit,
             last_stable_offset,
         }))
+    }
+
+    /// Forgets the producers that have used transactions, with their open ones.
+    pub(super) fn forget_transactional(&mut self) {
+        self.entries.retain(|_, entry| !entry.is_transactional());
+        self.open.clear();
     }
 
     /// Rolls back one [`Self::apply`]. Must be called newest first.

@@ -13,10 +13,15 @@ use alloc::vec::Vec;
 use bytes::{Buf as _, BufMut as _, Bytes};
 
 use super::producers::{BatchMetadata, ProducerEntry};
-use crate::{batch, limits::PRODUCER_SNAPSHOT_ENTRY_BYTES};
+use crate::{
+    batch,
+    limits::{
+        PRODUCER_BATCHES_RETAINED, PRODUCER_SNAPSHOT_ENTRY_BYTES, PRODUCERS_PER_PARTITION_MAX,
+    },
+};
 
 const VERSION: i16 = 1;
-const HEADER_BYTES: usize = 10;
+pub(super) const HEADER_BYTES: usize = 10;
 /// The first byte that the checksum covers.
 const CRC_FROM: usize = 6;
 
@@ -95,6 +100,13 @@ fn put_entry(
     out.put_i64(timestamp);
     out.put_i32(entry.coordinator_epoch);
     out.put_i64(open.unwrap_or(-1));
+}
+
+/// The size of the snapshot that starts with `header`, if its count is possible.
+pub(super) fn size_from(header: &[u8]) -> Option<u32> {
+    let count = header.get(CRC_FROM..HEADER_BYTES)?.get_u32() as usize;
+    (count <= PRODUCERS_PER_PARTITION_MAX * PRODUCER_BATCHES_RETAINED)
+        .then(|| (HEADER_BYTES + count * PRODUCER_SNAPSHOT_ENTRY_BYTES) as u32)
 }
 
 /// Parses a snapshot written by Kafka or Ottla.

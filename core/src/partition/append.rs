@@ -175,7 +175,7 @@ impl Partition {
         {
             return Err(AppendError::WrongLeaderEpoch { expected, current });
         }
-        if self.may_reuse_remote_offset() {
+        if self.may_reuse_remote_offset() || self.leader_awaits_producers() {
             return Err(AppendError::Storage);
         }
         // As in Kafka, `min.insync.replicas` is capped at the replica count. Otherwise a topic with

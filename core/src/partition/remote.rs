@@ -1,5 +1,5 @@
 //! Tiered storage in a partition (KIP-405): what the leader serves below its local log, and how an
-//! empty follower gets its producer state. See [`crate::log::remote`].
+//! empty replica gets its producer state. See [`crate::log::remote`].
 
 use alloc::{sync::Arc, vec::Vec};
 
@@ -22,7 +22,7 @@ use crate::{
 pub enum RemoteInput {
     /// This leader has committed the manifest.
     Committed(Arc<Manifest>),
-    /// Completes [`RemoteTask::Restore`].
+    /// Completes [`RemoteTask::Restore`], or gives an empty leader its producers.
     Restored {
         /// The task, which may be outdated by now.
         task: RemoteTask,
@@ -110,9 +110,13 @@ impl Partition {
     /// Whether a client waits for the leader's task.
     #[must_use]
     pub fn is_remote_task_urgent(&self) -> bool {
-        self.awaits_manifest() && !self.has_stopped_tiering()
+        self.awaits_store() && !self.has_stopped_tiering()
             || self.remote.is_switched
             || !self.remote.deletions.is_empty()
+    }
+
+    fn awaits_store(&self) -> bool {
+        self.awaits_manifest() || self.leader_awaits_producers()
     }
 
     fn has_stopped_tiering(&self) -> bool {
@@ -142,7 +146,7 @@ impl Partition {
             true if !self.remote.awaits_controller => Some(LossAlert::TieringStopped),
             _ if self.remote_gaps().next().is_some() => Some(LossAlert::RemoteGap),
             true => Some(LossAlert::AwaitsController),
-            false => self.awaits_manifest().then_some(LossAlert::AwaitsStore),
+            false => self.awaits_store().then_some(LossAlert::AwaitsStore),
         }
     }
 
@@ -258,6 +262,16 @@ impl Partition {
             && self.lost.is_none()
     }
 
+    /// Whether this leader's empty log starts after remote records, without their producers. It
+    /// would store a retried batch again.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn leader_awaits_producers(&self) -> bool {
+        self.config.remote.is_readable()
+            && self.replication.is_leader()
+            && self.log.lacks_producer_state()
+    }
+
     /// The retention of the local log, if it differs from the topic's. A follower deletes only what
     /// its leader has deleted.
     pub(super) fn local_retention(&self) -> Option<LocalRetention> {
@@ -346,6 +360,9 @@ impl Partition {
                 }
             }
             RemoteInput::Restored { task, .. } if self.remote_task() != Some(task) => {}
+            RemoteInput::Restored { offset, .. }
+                if self.replication.is_leader()
+                    && !(self.leader_awaits_producers() && offset == self.log.log_start()) => {}
             RemoteInput::Restored { offset, .. }
                 if offset > self.log.log_start()
                     || offset < self.log.log_start() && self.config.remote.is_out_of_sync

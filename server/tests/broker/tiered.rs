@@ -25,7 +25,8 @@ use ottla_io::{
 use ottla_wire::{
     ErrorCode, Message,
     messages::{
-        ApiKey, FetchRequest, FetchResponse, ListOffsetsResponse, ProduceResponse,
+        ApiKey, FetchRequest, FetchResponse, InitProducerIdRequest, InitProducerIdResponse,
+        ListOffsetsResponse, ProduceResponse,
         fetch_request::{FetchPartition, FetchTopic},
     },
     records::{BatchBuilder, batches_in},
@@ -134,7 +135,21 @@ impl Node {
     }
 
     async fn try_produce(&self, offset: i64) -> (ErrorCode, i64) {
-        let mut batch = BatchBuilder::new();
+        self.append(BatchBuilder::new(), offset).await
+    }
+
+    async fn new_producer(&self) -> i64 {
+        let request = InitProducerIdRequest {
+            transactional_id: None,
+            ..Default::default()
+        };
+        let response: InitProducerIdResponse = self.call(ApiKey::InitProducerId, 4, &request).await;
+        assert_eq!(response.error_code, 0);
+        response.producer_id
+    }
+
+    /// Sends the record of `offset` in this batch.
+    async fn append(&self, mut batch: BatchBuilder, offset: i64) -> (ErrorCode, i64) {
         batch
             .push(timestamp(offset), None, Some(&value(offset)))
             .unwrap();
@@ -416,16 +431,104 @@ fn disabling_the_tier_and_enabling_it_again_keeps_all_local_records() {
     });
 }
 
+/// Copies the log directory. Returns the directory in which to start a node on the copy.
+fn back_up(dir: &Path) -> PathBuf {
+    let backup = dir.join("backup");
+    for file in files(&dir.join("data"), "") {
+        let copy = backup.join(file.strip_prefix(dir).unwrap());
+        fs::create_dir_all(copy.parent().unwrap()).unwrap();
+        fs::copy(file, copy).unwrap();
+    }
+    backup
+}
+
+fn first_batch(producer: i64) -> BatchBuilder {
+    BatchBuilder::new().producer(producer, 0, 0)
+}
+
+/// Restores a backup that lacks the offsets from `RECORDS` to `end`, and takes the store over. The
+/// first of them is the returned producer's. `change` gets the last object before that.
+async fn restore(io: &RealIo, dir: &Path, end: i64, change: impl FnOnce(&Path)) -> (Node, i64) {
+    Node::with_tiered_topic(io, dir).await.stop().await;
+    let backup = back_up(dir);
+    let node = Node::start(io, dir, &[ENABLED]).await.unwrap();
+    let producer = node.new_producer().await;
+    let stored = node.append(first_batch(producer), RECORDS).await;
+    assert_eq!(stored, (ErrorCode::None, RECORDS));
+    for offset in RECORDS + 1..=end {
+        node.produce(offset).await;
+    }
+    node.until(async || node.list(-4).await == Ok(end)).await;
+    node.stop().await;
+
+    let store = dir.join("data-remote");
+    change(files(&store, ".segment").last().unwrap());
+    let url = format!("ottla.remote.storage.url=file://{}", store.display());
+    let node = Node::start(io, &backup, &[ENABLED, &url]).await.unwrap();
+    node.until(async || node.list(-2).await.is_ok()).await;
+    node.take_over("true").await;
+    node.until(async || node.list(-1).await == Ok(end) && node.list(-2).await.is_ok())
+        .await;
+    (node, producer)
+}
+
+impl Node {
+    /// Retries the first batch of `producer` until the leader has its producers.
+    async fn assert_recognises_retry(&self, producer: i64) {
+        let retry = async || self.append(first_batch(producer), RECORDS).await;
+        self.until(async || retry().await.0 != ErrorCode::KafkaStorageError)
+            .await;
+        assert_eq!(retry().await, (ErrorCode::None, RECORDS));
+    }
+}
+
+#[test]
+fn restored_node_stores_a_new_producers_batch_but_not_a_retry_of_a_remote_one() {
+    with_folder(async |io, dir| {
+        let end = RECORDS + 5;
+        let (node, earlier) = restore(&io, dir, end, |_| ()).await;
+        node.assert_recognises_retry(earlier).await;
+        let later = first_batch(node.new_producer().await);
+        assert_eq!(node.append(later, end).await, (ErrorCode::None, end));
+        node.assert_serves(0..end + 1).await;
+        node.stop().await;
+    });
+}
+
+#[test]
+fn restored_node_without_the_last_object_rejects_writes_until_it_is_restored_or_given_up() {
+    for is_lost in [false, true] {
+        with_folder(async |io, dir| {
+            let (end, aside, mut object) = (RECORDS + 5, dir.join("aside"), PathBuf::new());
+            let remove = |it: &Path| {
+                fs::rename(it, &aside).unwrap();
+                it.clone_into(&mut object);
+            };
+            let (node, earlier) = restore(&io, dir, end, remove).await;
+            let is_stopped = async || node.has_metric("ottla_remote_stopped_partitions 1").await;
+            node.until(is_stopped).await;
+            assert_eq!(node.try_produce(end).await.0, ErrorCode::KafkaStorageError);
+            match is_lost {
+                true => node.take_over("accept-loss").await,
+                false => fs::rename(aside, object).unwrap(),
+            }
+            node.assert_recognises_retry(earlier).await;
+            for offset in end..end + 4 {
+                node.produce(offset).await;
+            }
+            node.until(async || node.list(-4).await.is_ok_and(|it| it > end))
+                .await;
+            assert!(!is_stopped().await);
+            node.stop().await;
+        });
+    }
+}
+
 #[test]
 fn restored_node_only_reads_the_store_and_continues_after_its_records_once_it_takes_over() {
     with_folder(async |io, dir| {
         Node::with_tiered_topic(&io, dir).await.stop().await;
-        let backup = dir.join("backup");
-        for file in files(&dir.join("data"), "") {
-            let copy = backup.join(file.strip_prefix(dir).unwrap());
-            fs::create_dir_all(copy.parent().unwrap()).unwrap();
-            fs::copy(file, copy).unwrap();
-        }
+        let backup = back_up(dir);
         let (node, end) = (
             Node::start(&io, dir, &[ENABLED]).await.unwrap(),
             RECORDS + 5,
@@ -455,8 +558,11 @@ fn restored_node_only_reads_the_store_and_continues_after_its_records_once_it_ta
         node.take_over("true").await;
         node.until(async || node.list(-1).await == Ok(end) && node.list(-2).await.is_ok())
             .await;
-        node.produce(end).await;
+        // The leader first reads its producers.
+        node.until(async || node.try_produce(end).await != rejected)
+            .await;
         node.assert_serves(0..end + 1).await;
+        assert_eq!(node.list(-1).await, Ok(end + 1));
         assert_eq!(files(dir, ".segment").len(), 12);
         node.stop().await;
     });

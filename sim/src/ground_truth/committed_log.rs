@@ -29,6 +29,11 @@ pub(crate) struct CommittedLog {
     rewound_to: i64,
     /// Whether no batch was committed since that election.
     pub(super) is_inherited: bool,
+    /// The offsets at which a leader has continued after remote records. It forgets the
+    /// transactional producers there.
+    junctions: Vec<i64>,
+    /// The log before each unclean election. The store may still have its batches.
+    earlier: Vec<Self>,
 }
 
 /// One producer after a replay.
@@ -69,6 +74,12 @@ impl CommittedLog {
         local: Range<i64>,
         epoch_of: impl Fn(i64) -> Option<i32>,
     ) {
+        self.earlier.push(Self {
+            headers: self.headers.clone(),
+            junctions: self.junctions.clone(),
+            has_gap: self.has_gap,
+            ..Self::default()
+        });
         // Logs that agree at one offset agree below it.
         let shared = self.headers.iter().rposition(|it| {
             local.contains(&it.last_offset())
@@ -80,8 +91,21 @@ impl CommittedLog {
             self.rewound_to = end;
         }
         self.end = end;
+        self.junctions.retain(|it| *it <= end);
         self.has_gap |= self.end < local.start;
         (self.history, self.is_inherited) = (history, true);
+    }
+
+    /// Continues the earlier log that the store has up to `end`, with a last batch of `epoch`.
+    pub(super) fn continue_remote(&mut self, end: i64, epoch: i32, is_junction: bool) {
+        let found = self.earlier.iter().rev().find(|log| {
+            let last = log.batch_at(end - 1);
+            last.is_some_and(|it| (it.next_offset(), it.partition_leader_epoch) == (end, epoch))
+        });
+        let Some(log) = found else { return };
+        let junctions = log.junctions.iter().copied().filter(|it| *it < end);
+        self.junctions = junctions.chain(is_junction.then_some(end)).collect();
+        (self.headers, self.end, self.has_gap) = (log.within(0..end).to_vec(), end, log.has_gap);
     }
 
     fn push(&mut self, header: BatchHeader) {
@@ -108,7 +132,11 @@ impl CommittedLog {
 
     fn replay(&self, end: i64) -> BTreeMap<i64, Replayed> {
         let mut producers = BTreeMap::<i64, Replayed>::new();
+        let junction = self.junctions.iter().rfind(|it| **it <= end);
         for header in self.within(0..end).iter().filter(|it| it.has_producer_id()) {
+            if header.attributes.is_transactional() && Some(&header.base_offset) < junction {
+                continue;
+            }
             let producer = producers.entry(header.producer_id).or_default();
             if producer.epoch != header.producer_epoch {
                 producer.batches.clear();

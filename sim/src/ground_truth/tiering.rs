@@ -246,6 +246,22 @@ impl Tiers {
         Some(self.logs.get(&key)?.manifest.as_ref()?.log_start())
     }
 
+    /// If the leader of `epoch` has committed a remote log that ends at `end`: the epoch of its
+    /// last batch, and whether the producer snapshot after that is withdrawn.
+    pub(super) fn last_batch(
+        &self,
+        key: PartitionKey,
+        epoch: i32,
+        end: i64,
+    ) -> Option<(i32, bool)> {
+        let manifest = self.logs.get(&key)?.manifest.as_ref();
+        let manifest = manifest.filter(|it| it.leader_epoch() == epoch && it.end() == end)?;
+        Some((
+            manifest.epochs().epoch_for_offset(end - 1)?,
+            manifest.segments().last()?.snapshot_range().is_empty(),
+        ))
+    }
+
     /// The start of the remote log, if only retention and DeleteRecords have moved it.
     fn retained_from(&self, key: PartitionKey) -> Option<i64> {
         self.logs

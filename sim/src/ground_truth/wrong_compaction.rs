@@ -4,7 +4,10 @@
 //! The model of a log gets each record when the first high watermark passes it, and keeps it. After
 //! an unclean election it starts again from the winner's log, which the other replicas must copy.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use ottla_core::metadata::MetadataImage;
 use ottla_wire::Uuid;
@@ -51,6 +54,8 @@ pub(crate) struct Model {
     pub(super) history: i32,
     /// The end of the winner's log, which was compacted before the model saw it.
     inherited_end: i64,
+    /// The start of the winner's local log. The model lacks the remote records before it.
+    known_from: i64,
 }
 
 /// The virtual time of a check, and how far the clock of the broker that removes records can have
@@ -88,6 +93,9 @@ impl Model {
         (offset, record): (i64, &StoredRecord),
         now: u64,
     ) -> Result<(), String> {
+        if offset < self.known_from {
+            return Ok(());
+        }
         // The read may come from any replica.
         let now = CheckTime {
             at: now,
@@ -177,11 +185,17 @@ impl Model {
         Ok(())
     }
 
-    /// Forgets the records of an earlier history. `log_end` is that of the election's winner.
-    fn restart(&mut self, history: i32, log_end: i64) {
+    /// Whether a leader continues after the remote records that it lacks.
+    fn is_skipped_by(&self, handle: &super::Handle, log_start: i64) -> bool {
+        handle.awaits_producers() && log_start > self.known_from
+    }
+
+    /// Forgets the records of an earlier history. `local` is the log of the election's winner.
+    fn restart(&mut self, history: i32, local: Range<i64>) {
         *self = Self {
             history,
-            inherited_end: log_end,
+            inherited_end: local.end,
+            known_from: local.start,
             delete_retention: self.delete_retention,
             ..Self::default()
         };
@@ -350,11 +364,13 @@ impl Models {
             let Some(history) = history_of(&cluster.losses, partitions, id, handle) else {
                 continue;
             };
-            if model.history < history {
+            if model.history < history
+                || model.is_skipped_by(handle, offsets.log_start) && history > 0
+            {
                 if is_swapping(&disk.dir_contents(dir)) {
                     continue;
                 }
-                model.restart(history, offsets.log_end);
+                model.restart(history, offsets.log_start..offsets.log_end);
             }
 
             let start = handle.earliest_offset().unwrap_or(0);

@@ -9,6 +9,7 @@ use ottla_core::{log::snapshot, partition::Offsets};
 use super::{
     CommittedLog, GroundTruth, Handle, Server,
     losses::{history_of, topic_of},
+    tiering::Tiers,
 };
 use crate::comparisons;
 
@@ -121,8 +122,9 @@ impl GroundTruth {
                 handle.epoch_of(it)
             });
         }
-        // An unclean leader continues after the remote records that it lacks.
-        log.has_gap |= history > 0 && offsets.log_start > log.end;
+        if history > 0 {
+            follow_remote(log, &self.tiers, handle, offsets);
+        }
         if offsets.high_watermark > log.end {
             log.extend(
                 self.cluster.server(id)?.node.disk(),
@@ -150,8 +152,9 @@ impl GroundTruth {
             && end <= log.end
             && handle.first_lost_offset().is_none();
         let state = (offsets.leader_epoch, end / CHECK_INTERVAL);
-        // An empty follower still has to get its producers from tiered storage.
-        let is_restoring = offsets.log_start == end && !partition.is_in_sync(id);
+        // An empty replica still has to get its producers from tiered storage, and takes no write.
+        let is_restoring =
+            offsets.log_start == end && (!partition.is_in_sync(id) || handle.awaits_producers());
         if !is_comparable
             || is_restoring
             || !handle.is_online()
@@ -231,6 +234,20 @@ impl GroundTruth {
         self.cluster.report(MAXIMAL_ISR, id, detail);
         Some(())
     }
+}
+
+/// An unclean leader continues after the remote records that it lacks.
+fn follow_remote(log: &mut CommittedLog, tiers: &Tiers, handle: &Handle, offsets: Offsets) {
+    let (key, start) = (
+        (handle.topic_id(), handle.name().partition),
+        offsets.log_start,
+    );
+    if handle.awaits_producers()
+        && let Some((epoch, is_junction)) = tiers.last_batch(key, offsets.leader_epoch, start)
+    {
+        log.continue_remote(start, epoch, is_junction);
+    }
+    log.has_gap |= start > log.end;
 }
 
 fn compare(

@@ -212,6 +212,12 @@ impl Manifest {
         self.segments.partition_point(|it| it.end <= offset)
     }
 
+    /// Whether a segment has this offset, and it is not deleted.
+    pub(super) fn has_record(&self, offset: i64) -> bool {
+        let segment = self.segments.get(self.position_of(offset));
+        segment.is_some_and(|it| it.start.max(self.log_start) <= offset)
+    }
+
     /// The segment at whose end a follower with an empty log at `offset` starts, because it has the
     /// producer state there. `None` if the state before `offset` is unknown.
     #[must_use]
@@ -297,15 +303,20 @@ impl Manifest {
         }
     }
 
-    /// The bytes of a segment that count towards `retention.bytes`. It is unknown how many of a
-    /// truncated object are still in the log, so none count. Such an object has no snapshot, and is
-    /// the last of its session.
-    pub(super) fn retained_size(&self, at: usize) -> u64 {
+    /// Whether a leader has truncated the log in this segment, or continued after it without the
+    /// records that followed. Such a segment has no snapshot, and is the last of its session.
+    pub(super) fn is_cut_after(&self, at: usize) -> bool {
         let (segment, next) = (&self.segments[at], self.segments.get(at + 1));
         let is_last = next.is_none_or(|it| it.id.session != segment.id.session);
-        match is_last && segment.snapshot_bytes == 0 {
+        is_last && segment.snapshot_bytes == 0
+    }
+
+    /// The bytes of a segment that count towards `retention.bytes`. It is unknown how many of a
+    /// truncated object are still in the log, so none count.
+    pub(super) fn retained_size(&self, at: usize) -> u64 {
+        match self.is_cut_after(at) {
             true => 0,
-            false => segment.size(),
+            false => self.segments[at].size(),
         }
     }
 

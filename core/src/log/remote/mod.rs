@@ -6,7 +6,7 @@
 //!
 //! - [`RemoteLogManager`] decides what the leader uploads, commits and deletes.
 //! - [`ledger`] is what the metadata records, and [`claim`] decides whose the store is.
-//! - [`Restore`] decides where an empty follower starts.
+//! - [`Restore`] decides where an empty follower starts, and [`Replay`] derives producer state.
 //! - [`deleted`] decides when the objects of a deleted topic go.
 //! - [`SegmentCopy`] turns a local segment into an object.
 //! - [`RemoteCache`] decides which parts of objects are read, and serves fetches from them.
@@ -15,6 +15,7 @@
 //! - Only sealed, synced segments below the last stable offset are uploaded.
 //! - Nothing is written to a store whose owner does not match the ledger.
 //! - A leader assigns no offset that the store has. In a restored cluster it reads the store first.
+//! - A replica that starts after remote records appends nothing until it has their producers.
 //! - A local segment is deleted only after a committed manifest and the ledger cover it.
 //! - A manifest is replaced only if it is unchanged, and never by a leader of an earlier epoch.
 //! - An object is deleted only after a commit that makes it impossible to refer to it again.
@@ -42,6 +43,7 @@ mod manifest;
 pub mod names;
 mod object;
 mod pace;
+mod replay;
 mod restore;
 mod session;
 mod stop;
@@ -65,6 +67,7 @@ pub use self::{
     entry::Entry,
     inspect::{Inspected, Inspection},
     pace::Pace,
+    replay::{Replay, ReplayStep},
     restore::{Restore, RestoreStep},
     session::Found,
     stop::Stop,

@@ -5,10 +5,12 @@
 //! | the manifest is of an earlier leader, which may have had other records | `Stale` |
 //! | it is older than the ledger, or the store is not this cluster's | `Stale` |
 //! | the offset would leave a gap after the remote log | `Done` before that gap, without producers |
-//! | the offset starts the log, or no segment from there on has a snapshot | `Done` at the offset, without producers |
+//! | no segment from the offset on has a snapshot | `Replay` |
 //! | otherwise | `Read` the first such snapshot |
 //! | the snapshot is intact | `Done` at the end of its segment |
 //! | it is missing or damaged | `Read` the next one; `Retry` after the last |
+
+use alloc::boxed::Box;
 
 use bytes::Bytes;
 
@@ -22,6 +24,8 @@ const RESTART_POINTS_MAX: usize = 16;
 pub enum RestoreStep {
     /// Read the segment's producer snapshot, and call [`Restore::on_read`].
     Read(RemoteSegment),
+    /// Start the log at its offset, with the result of a [`Replay`](super::Replay).
+    Replay(Box<Manifest>),
     /// Start the log at this offset, with this producer snapshot.
     Done(i64, Option<Bytes>),
     /// The leader has not committed a manifest to this store. Load it again later.
@@ -50,7 +54,7 @@ impl Restore {
             Some((_, start_max)) if offset > start_max => RestoreStep::Done(start_max, None),
             Some((manifest, _)) => match manifest.restart_point(offset) {
                 Some(segment) => RestoreStep::Read(*segment),
-                None => RestoreStep::Done(offset, None),
+                None => RestoreStep::Replay(Box::new(manifest.clone())),
             },
         };
         Self {
@@ -182,7 +186,8 @@ mod tests {
                 _ if flaw < 5 => RestoreStep::Stale,
                 Some((start, _)) => RestoreStep::Done(start, Some(intact)),
                 None if later.any(|it| it.1 > 0) => RestoreStep::Retry,
-                None => RestoreStep::Done(offset.min(end), None),
+                None if offset > end => RestoreStep::Done(end, None),
+                None => RestoreStep::Replay(Box::new(restore.manifest.clone().unwrap())),
             };
             prop_assert_eq!(restore.step(), expected);
         }

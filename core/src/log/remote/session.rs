@@ -474,10 +474,7 @@ impl Start {
             && log.log_end() < manifest.end()
             && self.gaps.iter().all(|it| it.end <= log.log_start());
         if is_prefix {
-            if let Some(last) = manifest.segments.last_mut() {
-                // The markers of its open transactions are lost.
-                last.snapshot_bytes = 0;
-            }
+            entry.truncate(manifest.end());
         } else if shared_end < manifest.end() {
             let epoch = manifest.epochs.epoch_for_offset(manifest.end() - 1);
             // A difference that only the comparison has found may be damage in the local log.
@@ -522,6 +519,13 @@ impl Start {
         let (mut manifest, mut entry) = (self.manifest, self.entry);
         if let Some(lineage) = self.lineage {
             lineage.restore(&mut manifest, &mut entry);
+        }
+        // Where the log was cut, the transactional producers no longer apply (`replay.rs`). The
+        // ledger knows these places, so a rebuilt manifest has them too.
+        for segment in &mut manifest.segments {
+            if segment.end == entry.valid_end(segment.id.session) {
+                segment.snapshot_bytes = 0;
+            }
         }
         if self.is_disabled {
             entry.truncate(EVERYTHING);

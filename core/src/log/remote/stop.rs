@@ -78,4 +78,10 @@ pub enum Stop {
          store's, run `ottla tiered take-over --keep-store`"
     )]
     OtherStore,
+    /// The object with these offsets is missing or damaged, and an empty log needs its producers.
+    #[error(
+        "the object from offset {0} up to {1} is missing or damaged, and this replica needs its \
+         producers: restore it. If it is lost, run `ottla tiered take-over --accept-loss`"
+    )]
+    Producers(i64, i64),
 }

@@ -1,6 +1,7 @@
 //! Tiered storage, with a log in memory and a store that is a map.
 
 mod mistakes;
+mod producers;
 
 use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 

@@ -71,6 +71,33 @@ fn leader_assigns_no_offset_that_the_store_may_have() {
 }
 
 #[test]
+fn leader_after_remote_records_waits_for_their_producers() {
+    let mut world = World::new(FlushPolicy::Synced);
+    world.config.remote.mode = RemoteMode::Copying;
+    world.config.remote.uploaded_end = 9;
+    world.step(Input::Configure(Box::new(world.config.clone())));
+    let send = |world: &mut World, input| {
+        world.step(Input::Remote(Box::new(input)));
+        world.run_until_idle();
+    };
+    let epoch = world.partition.replication().epoch();
+    let (from, to) = (0, 9);
+    send(&mut world, RemoteInput::Advance { epoch, from, to });
+    world.open(0, world.reopen);
+    let restored = |world: &World, offset| RemoteInput::Restored {
+        task: world.partition.remote_task().unwrap(),
+        offset,
+        snapshot: None,
+    };
+    for (offset, is_writable, log_end) in [(8, false, 9), (9, true, 10), (9, true, 11)] {
+        let input = restored(&world, offset);
+        send(&mut world, input);
+        assert_eq!(accepts_append(&mut world), is_writable);
+        assert_eq!(world.partition.offsets().log_end, log_end);
+    }
+}
+
+#[test]
 fn isr_member_keeps_its_log_when_it_diverges_at_the_leaders_local_start() {
     for (is_out_of_sync, log_start, expected) in [(false, 2, 2), (true, 2, 0), (false, 3, 0)] {
         let mut world = World::new(FlushPolicy::Synced);

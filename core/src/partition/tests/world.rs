@@ -79,7 +79,8 @@ impl Disk {
                 self.files
                     .retain(|name, _| !names.contains(&name.to_string()));
             }
-            Effect::Unmark { .. } | Effect::MarkAsSwap(_) | Effect::Swap(_) => {
+            Effect::Swap(effects) => effects.into_iter().for_each(|it| self.perform(it)),
+            Effect::Unmark { .. } | Effect::MarkAsSwap(_) => {
                 unreachable!("nothing is compacted here")
             }
         }

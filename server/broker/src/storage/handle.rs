@@ -655,6 +655,15 @@ impl<I: Io> PartitionHandle<I> {
         Some(self.hosted.state().partition()?.log().producers().clone())
     }
 
+    /// See [`Partition::leader_awaits_producers`].
+    #[doc(hidden)]
+    pub fn awaits_producers(&self) -> bool {
+        let state = self.hosted.state();
+        state
+            .partition()
+            .is_some_and(Partition::leader_awaits_producers)
+    }
+
     /// See [`Partition::needs_snapshot`].
     pub(crate) fn needs_snapshot(&self, offset: i64, last_fetched_epoch: Option<i32>) -> bool {
         let state = self.hosted.state();

@@ -17,8 +17,8 @@ use futures_util::{
 use ottla_core::{
     log::remote::{
         Action, CompareStep, Comparison, Corrupt, Entry, Found, Input, Inspected, Inspection,
-        Likeness, Manifest, Overlap, PartitionKey, RemoteLogManager, RemoteSegment, Restore,
-        RestoreStep, Stop, Upload,
+        Likeness, Manifest, Overlap, PartitionKey, RemoteLogManager, RemoteSegment, Replay,
+        ReplayStep, Restore, RestoreStep, Stop, Upload,
         changes::Change,
         claim::{Access, Claim, Intent},
         names,
@@ -206,10 +206,11 @@ impl<I: Io> Job<I> {
         let (io, sweep_interval) = (self.remote.io.clone(), self.remote.store.request_timeout());
         let mut manager = RemoteLogManager::new(epoch, io.random_u64(), sweep_interval)
             .with_delete_delay(self.remote.delete_delay);
-        let (mut uploads, mut is_first) = (None, true);
+        let (mut uploads, mut is_first, mut obstacle) = (None, true, None);
         loop {
             if let Some(manifest) = manager.manifest() {
-                self.publish(manifest, std::mem::take(&mut is_first));
+                let is_first = std::mem::take(&mut is_first);
+                obstacle = self.serve(epoch, manifest, is_first, obstacle).await;
             }
             let Some((action, readable)) = self.next_action(&mut manager, epoch) else {
                 return;
@@ -223,6 +224,12 @@ impl<I: Io> Job<I> {
             let (input, has_succeeded) = match action {
                 Action::Upload(started) => {
                     uploads = Some((started.len(), self.start_uploads(started)));
+                    continue;
+                }
+                Action::Wait
+                    if manager.manifest().is_some() && self.partition.awaits_producers() =>
+                {
+                    self.wait_for_producers(epoch, &manager, obstacle).await;
                     continue;
                 }
                 Action::Wait => {
@@ -260,6 +267,41 @@ impl<I: Io> Job<I> {
                 }
                 self.back_off().await;
             }
+        }
+    }
+
+    /// Gives the partition the manifest, and its producers if it waits for them. `obstacle` and the
+    /// result are what keeps it from them.
+    async fn serve(
+        &mut self,
+        epoch: i32,
+        manifest: &Arc<Manifest>,
+        is_first: bool,
+        obstacle: Option<Stop>,
+    ) -> Option<Stop> {
+        if obstacle.is_none() {
+            self.publish(manifest, is_first);
+        }
+        let found = self
+            .restore_producers(epoch, manifest)
+            .await
+            .unwrap_or(obstacle);
+        if obstacle.is_some() && found.is_none() {
+            self.publish(manifest, false);
+        }
+        found
+    }
+
+    async fn wait_for_producers(
+        &mut self,
+        epoch: i32,
+        manager: &RemoteLogManager,
+        obstacle: Option<Stop>,
+    ) {
+        let stopped = RemoteInput::Stopped(epoch, manager.manifest().cloned());
+        match obstacle {
+            Some(stop) => self.pause(stop, stopped).await,
+            None => self.back_off().await,
         }
     }
 
@@ -337,6 +379,8 @@ impl<I: Io> Job<I> {
             tracing::error!(partition = %self.partition.name(), "tiering has stopped: {stop}");
             if self.partition.query(|it| Ok(it.may_reuse_remote_offset())) == Ok(true) {
                 tracing::error!(partition = %self.partition.name(), "writes are rejected meanwhile, because the store may have records at their offsets");
+            } else if self.partition.awaits_producers() {
+                tracing::error!(partition = %self.partition.name(), "writes are rejected meanwhile, because only the store has this partition's producers");
             }
         }
         let directory = names::partition_directory(self.key);
@@ -493,6 +537,49 @@ impl<I: Io> Job<I> {
         })
     }
 
+    /// Gives a leader that continues after remote records the producer state there, if it waits.
+    /// Returns what keeps it waiting for an operator.
+    async fn restore_producers(&self, epoch: i32, manifest: &Manifest) -> io::Result<Option<Stop>> {
+        if !self.partition.awaits_producers() {
+            return Ok(None);
+        }
+        let (task, offset) = (RemoteTask::Lead(epoch), self.partition.log_start());
+        let restore = |snapshot| {
+            self.send(RemoteInput::Restored {
+                task,
+                offset,
+                snapshot,
+            })
+        };
+        Ok(self.replay(manifest, offset).await?.map(restore).err())
+    }
+
+    /// The producer snapshot at `offset`.
+    async fn replay(
+        &self,
+        manifest: &Manifest,
+        offset: i64,
+    ) -> io::Result<Result<Option<Bytes>, Stop>> {
+        let accepts_loss = self.cluster.access(Intent::Read).await?.accepts_loss();
+        let mut replay = Replay::new(manifest, offset, self.remote.io.now().wall, accepts_loss);
+        let object = |it: RemoteSegment| names::in_partition(self.key, &it.name());
+        let mut read = None;
+        loop {
+            read = match replay.step(read) {
+                ReplayStep::Read(segment, range) => {
+                    let bytes = self.read_object(&object(segment), range).await?;
+                    Some(bytes.unwrap_or_default())
+                }
+                ReplayStep::Done(snapshot) => return Ok(Ok(snapshot)),
+                ReplayStep::Stop(segment, stop) => {
+                    let store = &self.remote.store;
+                    store.report(Operation::Fetch, &object(segment), io::Error::other(stop));
+                    return Ok(Err(stop));
+                }
+            };
+        }
+    }
+
     /// Where an empty follower starts, and the producer state there. `None` means to try again.
     async fn find_restart_point(
         &mut self,
@@ -510,6 +597,9 @@ impl<I: Io> Job<I> {
                     if let Some(corrupt) = restore.on_read(read.ok()) {
                         store.report(Operation::Fetch, &name, io::Error::other(corrupt));
                     }
+                }
+                RestoreStep::Replay(manifest) => {
+                    return Some((offset, self.replay(&manifest, offset).await.ok()?.ok()?));
                 }
                 RestoreStep::Done(offset, snapshot) => return Some((offset, snapshot)),
                 RestoreStep::Stale if is_overdue => {

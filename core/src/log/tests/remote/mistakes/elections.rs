@@ -65,3 +65,27 @@ fn expired_objects_leave_a_gap_and_no_other_history_fills_it() {
     let start = logs[0].log.log_start();
     assert_eq!(bucket.store.manifest().gaps(start).next(), Some(4..start));
 }
+
+#[test]
+fn rebuilt_or_outdated_manifest_has_no_snapshot_where_a_leader_has_continued() {
+    let (mut cluster, mut bucket) = (Cluster::new(1), Bucket::default());
+    cluster.lead(&log_of(20), &mut bucket, 0);
+    let (outdated, end) = (bucket.store.manifest.clone(), bucket.store.manifest().end());
+    let mut short = log_of(3);
+    cluster.elect(1);
+    assert_eq!(
+        cluster.lead(&short, &mut bucket, 0),
+        Action::Advance(3, end)
+    );
+    short.log.restart_at(end, short.now, &mut Vec::new());
+    let continued = bucket.store.manifest();
+    let (last, earlier) = continued.segments().split_last().unwrap();
+    assert!(last.snapshot_range().is_empty());
+    assert!(earlier.iter().all(|it| !it.snapshot_range().is_empty()));
+    for manifest in [None, outdated] {
+        bucket.store.manifest = manifest;
+        cluster.elect(cluster.epoch + 1);
+        assert_eq!(cluster.lead(&short, &mut bucket, 0), Action::Wait);
+        assert_eq!(bucket.store.manifest().segments(), continued.segments());
+    }
+}
