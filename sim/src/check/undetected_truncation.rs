@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{Finding, History};
-use crate::event::WorkloadEvent;
+use crate::event::{TopicPartition, WorkloadEvent};
 
 pub(super) const PROMISE: &str = "A member that read records which were later replaced reads their replacements before any later record.";
 
@@ -42,7 +42,10 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
                 replaced.retain(|before, _| before < offset);
                 if actual != contents {
                     replaced.insert(*offset, index);
-                } else if let Some((missed, promised)) = replaced.pop_first() {
+                } else if let Some((&missed, &promised)) = replaced.first_key_value()
+                    // Before the election, a retry can have the same offset in both histories.
+                    && replaced_at(history, partition, missed).is_none_or(|at| at < index)
+                {
                     let detail = format!(
                         "consumer {consumer} continued in {partition} at offset {offset}, but the record that it read at {missed} was replaced"
                     );
@@ -54,6 +57,14 @@ pub(super) fn check(history: &History<'_>) -> Vec<Finding> {
         }
     }
     skips
+}
+
+/// The first unclean election that gives up this offset.
+fn replaced_at(history: &History<'_>, of: &TopicPartition, replaced: i64) -> Option<usize> {
+    history.work.iter().position(|it| {
+        matches!(it, WorkloadEvent::UncleanElection { partition, offset, end }
+            if partition == of && (*offset..*end).contains(&replaced))
+    })
 }
 
 #[cfg(test)]
@@ -73,6 +84,16 @@ mod tests {
         let old = || vec![acquired(), read(0, 0), read(1, 1), read(2, 2)];
         assert_eq!(found([old(), vec![read(3, 13)]].concat()), 1);
         assert_eq!(found([old(), vec![read(2, 12), read(3, 13)]].concat()), 1);
+        let elected = WorkloadEvent::UncleanElection {
+            partition: topic_partition(0),
+            offset: 1,
+            end: 4,
+        };
+        assert_eq!(
+            found([old(), vec![elected.clone(), read(3, 13)]].concat()),
+            1
+        );
+        assert_eq!(found([old(), vec![read(3, 13), elected]].concat()), 0);
         let back = vec![read(1, 11), read(2, 12), read(3, 13)];
         assert_eq!(found([old(), back].concat()), 0);
         assert_eq!(found([old(), vec![acquired(), read(3, 13)]].concat()), 0);

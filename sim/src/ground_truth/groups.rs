@@ -96,6 +96,8 @@ struct Delivery {
     value: String,
     /// Whether a member has tried to reject the record.
     may_be_rejected: bool,
+    /// The last delivery that a member has tried to accept or reject.
+    last_finished: i16,
     /// The last confirmed accept (false) or reject (true).
     is_rejected: Option<bool>,
     has_dead_letter: bool,
@@ -246,10 +248,18 @@ impl GroupLedger {
     }
 
     /// A member is about to send an acknowledgement other than a renewal.
-    pub(crate) fn on_acknowledging(&mut self, holder: &Holder, record: RecordId, is_final: bool) {
+    pub(crate) fn on_acknowledging(
+        &mut self,
+        holder: &Holder,
+        (record, count): (RecordId, i16),
+        is_final: bool,
+    ) {
         let delivery = self.deliveries.entry(record).or_default();
         delivery.lock.take_if(|(it, _)| it == holder);
         delivery.is_done |= is_final;
+        if is_final {
+            delivery.last_finished = delivery.last_finished.max(count);
+        }
     }
 
     /// The broker has confirmed the acknowledgement of delivery `count`.
@@ -269,9 +279,13 @@ impl GroupLedger {
         delivery.may_be_rejected |= is_rejected;
     }
 
-    /// The broker has confirmed an accept or a reject.
-    pub(crate) fn on_finished(&mut self, record: RecordId, is_rejected: bool) {
-        self.deliveries.entry(record).or_default().is_rejected = Some(is_rejected);
+    /// The broker has confirmed an accept or a reject of delivery `count`. As in Kafka, it confirms
+    /// and ignores one that arrives after a later delivery has finished the record.
+    pub(crate) fn on_finished(&mut self, (record, count): (RecordId, i16), is_rejected: bool) {
+        let delivery = self.deliveries.entry(record).or_default();
+        if count >= delivery.last_finished {
+            delivery.is_rejected = Some(is_rejected);
+        }
     }
 
     /// The dead-letter topic has a letter for delivery `count` of a record.
