@@ -371,6 +371,7 @@ impl Harness {
             client: own,
             holder: (client.node.name().to_string(), 0),
             is_transactional: self.workload().transactional_sharers,
+            has_dead_letters: self.workload().dead_letters,
         };
         match client.role {
             Role::Subscriber => subscriber::run(member(own), random, stop).boxed(),

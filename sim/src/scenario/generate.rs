@@ -323,6 +323,7 @@ impl Scenario {
         scenario.maybe_surround_wipe(seed);
         scenario.maybe_defer_syncs(seed);
         scenario.maybe_rot(seed);
+        scenario.maybe_lose_dead_letters(seed);
         scenario.maybe_add_mistakes(seed);
         scenario.maybe_remove_faults(seed);
         scenario

@@ -1,8 +1,11 @@
 //! The topic of the consumer, share and streams groups, and their part in generated scenarios.
 
 use ottla_core::share::dead_letters::TOPIC_ENABLE;
+use ottla_wire::messages::ApiKey;
 
-use super::{Scenario, Topic, compaction::choose};
+use super::{
+    Fault, FaultKind, Parameters, ProtocolEvent, Scenario, Span, Topic, compaction::choose, target,
+};
 use crate::{
     random::SimRandom,
     settings::{DEAD_LETTER_PARTITIONS, DEAD_LETTERS, QUEUE, QUEUE_PARTITIONS},
@@ -37,6 +40,25 @@ impl Scenario {
             replicas: None,
             config: config.map(|(key, value)| (key.into(), value.into())).into(),
         })
+    }
+
+    /// Drops Produce requests, which also carry dead letters to the broker that leads their topic.
+    pub(super) fn maybe_lose_dead_letters(&mut self, seed: u64) {
+        let is_drawn = SimRandom::new(seed, "lost dead letters").chance(2, 3);
+        if is_drawn && self.workload.dead_letters && self.expect.outage_max.is_none() {
+            self.faults.push(Fault {
+                at: Span::default(),
+                fault: FaultKind::DropMessage,
+                node: target::SERVERS.to_owned(),
+                lasts: self.workload.duration,
+                with: Parameters {
+                    message: Some(ProtocolEvent::Request(ApiKey::Produce)),
+                    per_10000: Some(2_000),
+                    ..Parameters::default()
+                },
+                when: None,
+            });
+        }
     }
 
     pub(super) fn add_modern_groups(&mut self, random: &mut SimRandom) {

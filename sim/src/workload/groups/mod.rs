@@ -16,6 +16,7 @@ pub(crate) struct GroupClient {
     pub(crate) client: ModelClient,
     pub(crate) holder: Holder,
     pub(crate) is_transactional: bool,
+    pub(crate) has_dead_letters: bool,
 }
 
 fn ledger<T: Default>(update: impl FnOnce(&mut GroupLedger) -> T) -> T {

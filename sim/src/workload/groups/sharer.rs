@@ -208,9 +208,12 @@ async fn acknowledge(
             0 => continue,
             1..=3 => Outcome::Release,
             4 => Outcome::Reject,
+            // Enough of them for a short outage to meet one.
+            5..=14 if own.has_dead_letters => Outcome::Reject,
             _ => Outcome::Accept,
         };
-        ledger(|it| it.on_acknowledging(&own.holder, id(record), outcome != Outcome::Release));
+        let delivery = (id(record), record.delivery_count);
+        ledger(|it| it.on_acknowledging(&own.holder, delivery, outcome != Outcome::Release));
         let value = record.record.value_text();
         ledger(|it| it.on_processed(id(record), &value, outcome == Outcome::Reject));
         consumer.acknowledge(record, outcome);
@@ -222,9 +225,10 @@ async fn acknowledge(
         for (record, outcome) in sent {
             let is_final = outcome != Outcome::Release;
             if results.get(&record.record.topic_partition()) == Some(&Ok(())) {
-                ledger(|it| it.on_acknowledged((id(record), record.delivery_count), is_final));
+                let delivery = (id(record), record.delivery_count);
+                ledger(|it| it.on_acknowledged(delivery, is_final));
                 if is_final {
-                    ledger(|it| it.on_finished(id(record), outcome == Outcome::Reject));
+                    ledger(|it| it.on_finished(delivery, outcome == Outcome::Reject));
                 }
             }
         }
