@@ -254,12 +254,6 @@ impl Access {
             _ => None,
         }
     }
-
-    /// Whether the operator has given up lost records in the last take-over.
-    #[must_use]
-    pub fn accepts_loss(self) -> bool {
-        self.claim().is_some_and(|it| it.terms.accepts_loss())
-    }
 }
 
 /// The broker's next action. After a write it reads the owner and decides again.

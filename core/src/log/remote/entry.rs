@@ -8,6 +8,9 @@ pub(super) const EVERYTHING: i64 = -1;
 /// Further truncations are merged, which only makes fewer objects adoptable.
 const TRUNCATIONS_MAX: usize = 32;
 
+/// Precedes `skippable_before` in a stored entry. No truncation has this session.
+const SKIPPABLE: i64 = -1;
+
 /// One partition in the [ledger](super::ledger). A leader records its session before it writes to
 /// the store, and each new range before it deletes anything because of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,6 +30,9 @@ pub struct Entry {
     pub(super) local_start: i64,
     /// Ascending sessions, each with the valid end of those since the previous one.
     pub(super) truncations: Vec<(u32, i64)>,
+    /// The session of the last take-over, if it has accepted losses while replicas needed their
+    /// producers from the store. They may skip lost objects of earlier sessions (`replay.rs`).
+    pub(super) skippable_before: Option<u32>,
     /// Identifies the last segment, if there is one. It is optional in a stored entry.
     pub(super) fingerprint: Option<u32>,
 }
@@ -79,6 +85,9 @@ impl Entry {
             self.end,
             self.local_start,
         ]);
+        if let Some(session) = self.skippable_before {
+            numbers.extend([SKIPPABLE, session.into()]);
+        }
         numbers.extend(self.truncations.iter().flat_map(|it| [it.0.into(), it.1]));
         numbers.extend(self.fingerprint.map(i64::from));
         numbers
@@ -87,6 +96,10 @@ impl Entry {
     pub(super) fn parse(numbers: &[i64]) -> Option<Self> {
         let (&[version, generation, period, epoch], rest) = numbers.split_first_chunk()?;
         let (&[first, last, log_start, end, local_start], rest) = rest.split_first_chunk()?;
+        let (skippable_before, rest) = match rest {
+            [SKIPPABLE, session, rest @ ..] => (Some((*session).try_into().ok()?), rest),
+            _ => (None, rest),
+        };
         let (truncations, fingerprint) = rest.as_chunks();
         let truncations = truncations.iter().take(TRUNCATIONS_MAX);
         let truncations = truncations.map(|&[session, at]| Some((session.try_into().ok()?, at)));
@@ -100,6 +113,7 @@ impl Entry {
             end,
             local_start,
             truncations: truncations.collect::<Option<_>>()?,
+            skippable_before,
             fingerprint: fingerprint.first().and_then(|&it| it.try_into().ok()),
         })
     }
@@ -110,12 +124,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_with_and_without_a_fingerprint_are_read_whole() {
-        let numbers = [3, 0, 0, 1, 70, 72, 0, 40, 20, 71, 30, 1234];
-        for (len, fingerprint) in [(11, None), (12, Some(1234))] {
-            let entry = Entry::parse(&numbers[..len]).unwrap();
-            assert_eq!((entry.valid_end(70), entry.fingerprint), (30, fingerprint));
-            assert_eq!(entry.numbers(), numbers[..len]);
+    fn entries_with_and_without_optional_parts_are_read_whole() {
+        for (before, session) in [(&[][..], None), (&[-1, 72], Some(72))] {
+            for (after, fingerprint) in [(&[][..], None), (&[1234], Some(1234))] {
+                let numbers = [&[3, 0, 0, 1, 70, 72, 0, 40, 20], before, &[71, 30], after].concat();
+                let entry = Entry::parse(&numbers).unwrap();
+                assert_eq!((entry.valid_end(70), entry.fingerprint), (30, fingerprint));
+                assert_eq!(entry.skippable_before, session);
+                assert_eq!(entry.numbers(), numbers);
+            }
         }
     }
 }

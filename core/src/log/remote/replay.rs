@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | the manifest names no snapshot | use the object's, unless the log was truncated before it |
 //! | a snapshot is missing or damaged | start from the one before it, or from the first segment |
-//! | a batch is missing or damaged | stop, except with or after `--accept-loss`: then skip the object's rest |
+//! | a batch is missing or damaged | stop; if `--accept-loss` has covered the object, skip its rest |
 //! | the log was cut after a segment, or records are missing | forget transactional producers |
 //!
 //! The markers of their open transactions may be lost, and a restored coordinator uses their epochs
@@ -17,7 +17,7 @@ use core::ops::Range;
 
 use bytes::Bytes;
 
-use super::{Manifest, RemoteSegment, Stop, object::Index};
+use super::{Entry, Manifest, RemoteSegment, Stop, object::Index};
 use crate::{
     limits::REMOTE_CHUNK_BYTES,
     log::{
@@ -57,20 +57,20 @@ pub struct Replay<'a> {
     manifest: &'a Manifest,
     offset: i64,
     now: Timestamp,
-    accepts_loss: bool,
+    skippable_before: Option<u32>,
     state: State,
     producers: Producers,
 }
 
 impl<'a> Replay<'a> {
-    /// For a log that starts at `offset`.
+    /// For a log that starts at `offset`. `entry` is its partition's.
     #[must_use]
-    pub fn new(manifest: &'a Manifest, offset: i64, now: Timestamp, accepts_loss: bool) -> Self {
+    pub fn new(manifest: &'a Manifest, entry: &Entry, offset: i64, now: Timestamp) -> Self {
         Self {
             manifest,
             offset,
             now,
-            accepts_loss,
+            skippable_before: entry.skippable_before,
             state: State::Searching(manifest.position_of(offset)),
             producers: Producers::default(),
         }
@@ -151,6 +151,7 @@ impl<'a> Replay<'a> {
         };
         let (at, segment, mut undo) = (*at, self.manifest.segments[*at], Vec::new());
         let end = segment.end.min(self.offset);
+        let is_skippable = Some(segment.id.session) < self.skippable_before;
         if let Some(bytes) = read {
             scan.supply(bytes);
         }
@@ -165,7 +166,7 @@ impl<'a> Replay<'a> {
                 }
                 Scanned::Batch { .. } => {}
                 Scanned::End if scan.at == segment.size() => break,
-                Scanned::End | Scanned::Damaged { .. } if self.accepts_loss => {
+                Scanned::End | Scanned::Damaged { .. } if is_skippable => {
                     tracing::warn!(
                         object = segment.name(),
                         "skipping the producers of a missing or damaged object"

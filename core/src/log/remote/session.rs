@@ -492,7 +492,7 @@ impl Start {
             manifest.truncate(shared_end);
             entry.truncate(shared_end);
         }
-        self.begin(log.log_start())
+        self.begin(log)
     }
 
     /// Whether the log has continued in another store since this manifest was written.
@@ -515,7 +515,9 @@ impl Start {
         last.max(self.tail_session).saturating_add(step)
     }
 
-    fn begin(self, local_start: i64) -> Verdict {
+    fn begin(self, log: &Log) -> Verdict {
+        let (local_start, is_take_over) = (log.log_start(), self.is_take_over());
+        let accepts_loss = self.takes_over_on(Terms::accepts_loss);
         let (mut manifest, mut entry) = (self.manifest, self.entry);
         if let Some(lineage) = self.lineage {
             lineage.restore(&mut manifest, &mut entry);
@@ -526,6 +528,12 @@ impl Start {
             if segment.end == entry.valid_end(segment.id.session) {
                 segment.snapshot_bytes = 0;
             }
+        }
+        if is_take_over {
+            let last = manifest.segments.last();
+            let is_cut = last.is_some_and(|it| it.snapshot_bytes == 0);
+            let needs_producers = is_cut || log.log_end() == local_start;
+            entry.skippable_before = (accepts_loss && needs_producers).then_some(entry.sessions.1);
         }
         if self.is_disabled {
             entry.truncate(EVERYTHING);

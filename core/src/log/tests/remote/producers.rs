@@ -3,7 +3,7 @@
 use super::*;
 use crate::log::{
     ProducerEntry,
-    remote::{Replay, ReplayStep},
+    remote::{Entry, Replay, ReplayStep},
     snapshot,
 };
 
@@ -33,16 +33,16 @@ fn written() -> Fixture {
 
 /// The last offset of each producer, and the start of its open transaction.
 fn replayed(store: &Store, offset: i64) -> Result<Vec<(i64, Option<i64>)>, String> {
-    replayed_on(store, offset, false)
+    replayed_on(store, &Entry::default(), offset)
 }
 
-fn replayed_on(
+pub(super) fn replayed_on(
     store: &Store,
+    entry: &Entry,
     offset: i64,
-    accepts_loss: bool,
 ) -> Result<Vec<(i64, Option<i64>)>, String> {
     let manifest = store.manifest();
-    let mut replay = Replay::new(&manifest, offset, Timestamp(0), accepts_loss);
+    let mut replay = Replay::new(&manifest, entry, offset, Timestamp(0));
     let mut read = None;
     loop {
         match replay.step(read.take()) {
@@ -143,7 +143,7 @@ fn truncated_object_gives_neither_its_snapshot_nor_its_later_batches() {
 }
 
 #[test]
-fn damaged_truncated_or_missing_object_is_skipped_only_if_its_loss_is_accepted() {
+fn damaged_truncated_or_missing_object_stops_the_replay() {
     let mut store = skipped();
     let last = *store.manifest().segments().last().unwrap();
     let (name, offsets) = (last.name(), last.offsets());
@@ -156,7 +156,5 @@ fn damaged_truncated_or_missing_object_is_skipped_only_if_its_loss_is_accepted()
     missing.objects.remove(&name);
     for store in [&store, &short, &missing] {
         assert_eq!(replayed(store, offsets.end), Err(name.clone()));
-        let skipped = replayed_on(store, offsets.end, true);
-        assert_eq!(skipped.unwrap(), [(0, None)]);
     }
 }

@@ -560,8 +560,8 @@ impl<I: Io> Job<I> {
         manifest: &Manifest,
         offset: i64,
     ) -> io::Result<Result<Option<Bytes>, Stop>> {
-        let accepts_loss = self.cluster.access(Intent::Read).await?.accepts_loss();
-        let mut replay = Replay::new(manifest, offset, self.remote.io.now().wall, accepts_loss);
+        let entry = self.cluster.entry(self.key);
+        let mut replay = Replay::new(manifest, &entry, offset, self.remote.io.now().wall);
         let object = |it: RemoteSegment| names::in_partition(self.key, &it.name());
         let mut read = None;
         loop {

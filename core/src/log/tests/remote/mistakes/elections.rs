@@ -89,3 +89,48 @@ fn rebuilt_or_outdated_manifest_has_no_snapshot_where_a_leader_has_continued() {
         assert_eq!(bucket.store.manifest().segments(), continued.segments());
     }
 }
+
+/// Elects a leader without records, which continues after the remote ones.
+fn elect_empty(cluster: &mut Cluster, bucket: &mut Bucket) -> Fixture {
+    let (mut empty, end) = (log_of(0), bucket.store.manifest().end());
+    cluster.elect(cluster.epoch + 1);
+    assert_eq!(cluster.lead(&empty, bucket, 0), Action::Advance(0, end));
+    empty.log.restart_at(end, empty.now, &mut Vec::new());
+    cluster.elect(cluster.epoch + 1);
+    assert_eq!(cluster.lead(&empty, bucket, 0), Action::Wait);
+    empty
+}
+
+/// Whether an empty replica would get its producers if the last object were lost.
+fn skips_last_object(cluster: &Cluster, bucket: &Bucket) -> bool {
+    let mut store = bucket.store.clone();
+    let last = *store.manifest().segments().last().unwrap();
+    store.objects.remove(&last.name()).unwrap();
+    let entry = Ledger::of(&cluster.image).entry(KEY);
+    producers::replayed_on(&store, &entry, last.offsets().end).is_ok()
+}
+
+#[test]
+fn accepted_loss_covers_only_the_objects_whose_producers_were_needed_then() {
+    let (mut cluster, mut bucket, first) = (Cluster::new(1), Bucket::default(), log_of(20));
+    cluster.lead(&first, &mut bucket, 0);
+    cluster.take_over(Terms::AcceptLoss);
+    assert_eq!(cluster.lead(&first, &mut bucket, 0), Action::Wait);
+    let mut second = elect_empty(&mut cluster, &mut bucket);
+    assert!(!skips_last_object(&cluster, &bucket));
+
+    for terms in [Terms::AcceptLoss, Terms::Plain, Terms::AcceptLoss] {
+        cluster.take_over(terms);
+        for _ in 0..2 {
+            assert_eq!(cluster.lead(&second, &mut bucket, 0), Action::Wait);
+            assert_eq!(skips_last_object(&cluster, &bucket), terms != Terms::Plain);
+            cluster.elect(cluster.epoch + 1);
+        }
+    }
+
+    append(&mut second, cluster.epoch, 20);
+    assert_eq!(cluster.lead(&second, &mut bucket, 0), Action::Wait);
+    assert!(bucket.store.manifest().end() > second.log.log_start());
+    elect_empty(&mut cluster, &mut bucket);
+    assert!(!skips_last_object(&cluster, &bucket));
+}
