@@ -86,6 +86,9 @@ impl Partition {
         } else if query.isolation.needs_leader() || query.current_leader_epoch.is_some() {
             self.check_readable(query.current_leader_epoch)?;
         }
+        if query.isolation == Isolation::LogEnd && self.lacks_needed_object() {
+            return Err(QueryError::RemoteUnavailable);
+        }
         let mut offsets = self.offsets();
         let upto = Self::end_at(&self.log, &offsets, query.isolation);
         if query.isolation.needs_leader() {

@@ -272,6 +272,12 @@ impl Partition {
             && self.log.lacks_producer_state()
     }
 
+    /// Whether this leader has stopped before it had its producers. A follower would discard its
+    /// log in order to follow, although that may have the only copy of a lost object's records.
+    pub(super) fn lacks_needed_object(&self) -> bool {
+        self.leader_awaits_producers() && self.has_stopped_tiering()
+    }
+
     /// The retention of the local log, if it differs from the topic's. A follower deletes only what
     /// its leader has deleted.
     pub(super) fn local_retention(&self) -> Option<LocalRetention> {

@@ -202,9 +202,9 @@ async fn take_over(
     yes: bool,
 ) -> Result<(), Failure> {
     match terms {
-        ledger::ACCEPT_LOSS => {
-            tool::note("Where the logs differ, the store's records are given up.")
-        }
+        ledger::ACCEPT_LOSS => tool::note(
+            "Where the logs differ, the store's records are given up. So are objects that are lost by now: consumers get an error there until you delete the records up to their end.",
+        ),
         ledger::KEEP_STORE => tool::note(
             "Where the logs differ, the cluster's records are given up. Reset the offsets of the groups that have read them.",
         ),

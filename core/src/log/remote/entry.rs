@@ -1,6 +1,9 @@
 //! The cluster's own record of a partition's remote log, against which it checks the manifest.
 
 use alloc::vec::Vec;
+use core::ops::RangeInclusive;
+
+use super::SegmentId;
 
 /// The offset of the truncation that disabling tiered storage asks for.
 pub(super) const EVERYTHING: i64 = -1;
@@ -8,8 +11,8 @@ pub(super) const EVERYTHING: i64 = -1;
 /// Further truncations are merged, which only makes fewer objects adoptable.
 const TRUNCATIONS_MAX: usize = 32;
 
-/// Precedes `skippable_before` in a stored entry. No truncation has this session.
-const SKIPPABLE: i64 = -1;
+/// Precedes each range of `given_up` in a stored entry. No truncation has this session.
+const GIVEN_UP: i64 = -1;
 
 /// One partition in the [ledger](super::ledger). A leader records its session before it writes to
 /// the store, and each new range before it deletes anything because of it.
@@ -30,9 +33,9 @@ pub struct Entry {
     pub(super) local_start: i64,
     /// Ascending sessions, each with the valid end of those since the previous one.
     pub(super) truncations: Vec<(u32, i64)>,
-    /// The session of the last take-over, if it has accepted losses while replicas needed their
-    /// producers from the store. They may skip lost objects of earlier sessions (`replay.rs`).
-    pub(super) skippable_before: Option<u32>,
+    /// The objects that the last take-over has found lost, if it has accepted that. Replicas may
+    /// start without their producers (`replay.rs`).
+    pub(super) given_up: Vec<RangeInclusive<SegmentId>>,
     /// Identifies the last segment, if there is one. It is optional in a stored entry.
     pub(super) fingerprint: Option<u32>,
 }
@@ -85,8 +88,10 @@ impl Entry {
             self.end,
             self.local_start,
         ]);
-        if let Some(session) = self.skippable_before {
-            numbers.extend([SKIPPABLE, session.into()]);
+        for objects in &self.given_up {
+            let ids = [objects.start(), objects.end()].map(|it| [it.session, it.sequence]);
+            numbers.push(GIVEN_UP);
+            numbers.extend(ids.into_iter().flatten().map(i64::from));
         }
         numbers.extend(self.truncations.iter().flat_map(|it| [it.0.into(), it.1]));
         numbers.extend(self.fingerprint.map(i64::from));
@@ -96,10 +101,11 @@ impl Entry {
     pub(super) fn parse(numbers: &[i64]) -> Option<Self> {
         let (&[version, generation, period, epoch], rest) = numbers.split_first_chunk()?;
         let (&[first, last, log_start, end, local_start], rest) = rest.split_first_chunk()?;
-        let (skippable_before, rest) = match rest {
-            [SKIPPABLE, session, rest @ ..] => (Some((*session).try_into().ok()?), rest),
-            _ => (None, rest),
-        };
+        let (mut given_up, mut rest) = (Vec::new(), rest);
+        while let Some(([GIVEN_UP, ids @ ..], later)) = rest.split_first_chunk::<5>() {
+            given_up.push(parse_id(&ids[..2])?..=parse_id(&ids[2..])?);
+            rest = later;
+        }
         let (truncations, fingerprint) = rest.as_chunks();
         let truncations = truncations.iter().take(TRUNCATIONS_MAX);
         let truncations = truncations.map(|&[session, at]| Some((session.try_into().ok()?, at)));
@@ -113,10 +119,18 @@ impl Entry {
             end,
             local_start,
             truncations: truncations.collect::<Option<_>>()?,
-            skippable_before,
+            given_up,
             fingerprint: fingerprint.first().and_then(|&it| it.try_into().ok()),
         })
     }
+}
+
+fn parse_id(numbers: &[i64]) -> Option<SegmentId> {
+    let [session, sequence] = numbers.try_into().ok()?;
+    Some(SegmentId {
+        session: session.try_into().ok()?,
+        sequence: sequence.try_into().ok()?,
+    })
 }
 
 #[cfg(test)]
@@ -125,12 +139,14 @@ mod tests {
 
     #[test]
     fn entries_with_and_without_optional_parts_are_read_whole() {
-        for (before, session) in [(&[][..], None), (&[-1, 72], Some(72))] {
+        let given_up = [-1, 70, 4, 71, 1, -1, 70, 2, 70, 2];
+        for ranges in 0..=2 {
+            let before = &given_up[..5 * ranges];
             for (after, fingerprint) in [(&[][..], None), (&[1234], Some(1234))] {
                 let numbers = [&[3, 0, 0, 1, 70, 72, 0, 40, 20], before, &[71, 30], after].concat();
                 let entry = Entry::parse(&numbers).unwrap();
                 assert_eq!((entry.valid_end(70), entry.fingerprint), (30, fingerprint));
-                assert_eq!(entry.skippable_before, session);
+                assert_eq!(entry.given_up.len(), ranges);
                 assert_eq!(entry.numbers(), numbers);
             }
         }

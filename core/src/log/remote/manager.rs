@@ -3,6 +3,7 @@
 pub(crate) mod probe;
 
 use alloc::{boxed::Box, collections::BTreeMap, string::String, sync::Arc, vec::Vec};
+use core::ops::RangeInclusive;
 
 use super::{
     Entry, Found, Inspected, Inspection, Manifest, RemoteMode, RemoteSegment, SegmentId, Stop,
@@ -64,6 +65,8 @@ pub enum Action {
     Advance(i64, i64),
     /// Compare these local and remote records.
     Compare(Box<Overlap>),
+    /// Run a [survey](super::Replay::survey) at this offset.
+    Survey(Box<Manifest>, i64),
 }
 
 /// The result of an [`Action`].
@@ -90,6 +93,8 @@ pub enum Input {
     Inspected(Option<Inspected>),
     /// The result of [`Action::Compare`].
     Compared(Box<Overlap>, Likeness),
+    /// The objects that the survey has skipped.
+    Surveyed(Option<RangeInclusive<SegmentId>>),
 }
 
 #[derive(Debug)]
@@ -97,6 +102,8 @@ enum State {
     Unloaded,
     Loaded(Box<Found>),
     Starting(Box<Start>),
+    /// A take-over looks for lost objects. These offsets remain.
+    Surveying(Manifest, Vec<i64>),
     /// The new session is being recorded.
     Announcing(Manifest),
     Announced(Manifest),
@@ -115,7 +122,7 @@ enum State {
 /// | --- | --- | --- |
 /// | Unloaded | `Found` | Starting, which may list, inspect and compare objects (`session.rs`) |
 /// | Starting | tiering must stop | Unloaded |
-/// | Starting | a session can start | Announcing it in the ledger, then Committing |
+/// | Starting | a session can start | Surveying if it accepts losses, Announcing, Committing |
 /// | Owner | there are uploaded or expired segments | Committing |
 /// | Committing | `Committed` | Committed, then Owner once the ledger has the range |
 /// | Owner | tiered storage was disabled | Unloaded |
@@ -193,7 +200,7 @@ impl RemoteLogManager {
     #[doc(hidden)]
     #[must_use]
     pub fn is_rebuilding(&self) -> bool {
-        matches!(self.state, State::Starting(_))
+        matches!(self.state, State::Starting(_) | State::Surveying(..))
     }
 
     /// The records that the leader may serve although its session is not recorded yet.
@@ -250,6 +257,7 @@ impl RemoteLogManager {
                 (State::Starting(Box::new(start)), None)
             }
             State::Starting(start) => return Some(self.start_session(start, local)),
+            State::Surveying(next, offsets) => return Some(self.survey_or_announce(next, offsets)),
             State::Announced(next) => return Some(self.commit(next, &[])),
             State::Committed(it)
                 if (it.log_start, it.end()) != (self.entry.log_start, self.entry.end) =>
@@ -356,6 +364,10 @@ impl RemoteLogManager {
                 self.compared.insert(&overlap, likeness);
                 self.state = state;
             }
+            (state @ State::Surveying(..), Input::Surveyed(lost)) => {
+                self.entry.given_up.extend(lost);
+                self.state = state;
+            }
             (State::Announcing(next), Input::Recorded) => self.state = State::Announced(next),
             (State::Committing(it), Input::Committed) | (State::Committed(it), Input::Recorded) => {
                 (self.inspected, self.compared) = Default::default();
@@ -441,16 +453,25 @@ impl RemoteLogManager {
                 Action::Stop(stop, readable)
             }
             Verdict::RaiseEpoch(epoch) => Action::RaiseEpoch(epoch),
-            Verdict::Start(entry, next) => {
+            Verdict::Start(surveys, entry, next) => {
                 self.stored_end = Some(next.end());
                 self.uploading.clear();
                 self.uploaded.clear();
                 (self.next_sequence, self.garbage) = (0, Vec::new());
                 self.lagging_end = Some(local.log.log_end()).filter(|end| *end < next.end());
-                (self.entry, self.state) = (entry.clone(), State::Announcing(next));
-                Action::Record(entry)
+                self.entry = entry;
+                self.survey_or_announce(next, surveys)
             }
         }
+    }
+
+    fn survey_or_announce(&mut self, next: Manifest, mut offsets: Vec<i64>) -> Action {
+        let Some(offset) = offsets.pop() else {
+            self.state = State::Announcing(next);
+            return Action::Record(self.entry.clone());
+        };
+        self.state = State::Surveying(next.clone(), offsets);
+        Action::Survey(Box::new(next), offset)
     }
 
     fn commit(&mut self, mut next: Manifest, removed: &[RemoteSegment]) -> Action {

@@ -5,19 +5,22 @@
 //! | --- | --- |
 //! | the manifest names no snapshot | use the object's, unless the log was truncated before it |
 //! | a snapshot is missing or damaged | start from the one before it, or from the first segment |
-//! | a batch is missing or damaged | stop; if `--accept-loss` has covered the object, skip its rest |
+//! | a batch is missing or damaged | stop; skip the object's rest if `--accept-loss` has given it up |
 //! | the log was cut after a segment, or records are missing | forget transactional producers |
 //!
 //! The markers of their open transactions may be lost, and a restored coordinator uses their epochs
 //! again. They retry none of these batches: an object is uploaded only after its transactions have
 //! ended, and its index has the aborted ones.
+//!
+//! A take-over with `--accept-loss` runs a [survey](Replay::survey), and gives up what that skips.
+//! The consent therefore covers no object that is lost later.
 
 use alloc::vec::Vec;
-use core::ops::Range;
+use core::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 
-use super::{Entry, Manifest, RemoteSegment, Stop, object::Index};
+use super::{Entry, Manifest, RemoteSegment, SegmentId, Stop, object::Index};
 use crate::{
     limits::REMOTE_CHUNK_BYTES,
     log::{
@@ -57,7 +60,9 @@ pub struct Replay<'a> {
     manifest: &'a Manifest,
     offset: i64,
     now: Timestamp,
-    skippable_before: Option<u32>,
+    /// `None` in a survey.
+    given_up: Option<&'a [RangeInclusive<SegmentId>]>,
+    skipped: Option<RangeInclusive<SegmentId>>,
     state: State,
     producers: Producers,
 }
@@ -65,15 +70,31 @@ pub struct Replay<'a> {
 impl<'a> Replay<'a> {
     /// For a log that starts at `offset`. `entry` is its partition's.
     #[must_use]
-    pub fn new(manifest: &'a Manifest, entry: &Entry, offset: i64, now: Timestamp) -> Self {
+    pub fn new(manifest: &'a Manifest, entry: &'a Entry, offset: i64, now: Timestamp) -> Self {
+        Self {
+            given_up: Some(&entry.given_up),
+            ..Self::survey(manifest, offset, now)
+        }
+    }
+
+    /// Finds the lost objects that a log at `offset` needs. It never stops.
+    #[must_use]
+    pub fn survey(manifest: &'a Manifest, offset: i64, now: Timestamp) -> Self {
         Self {
             manifest,
             offset,
             now,
-            skippable_before: entry.skippable_before,
+            given_up: None,
+            skipped: None,
             state: State::Searching(manifest.position_of(offset)),
             producers: Producers::default(),
         }
+    }
+
+    /// The first and the last object that it has skipped.
+    #[must_use]
+    pub fn skipped(self) -> Option<RangeInclusive<SegmentId>> {
+        self.skipped
     }
 
     /// Continues with the bytes that the previous step requested, if any.
@@ -151,7 +172,8 @@ impl<'a> Replay<'a> {
         };
         let (at, segment, mut undo) = (*at, self.manifest.segments[*at], Vec::new());
         let end = segment.end.min(self.offset);
-        let is_skippable = Some(segment.id.session) < self.skippable_before;
+        let covers = |it: &RangeInclusive<_>| it.contains(&segment.id);
+        let is_skippable = self.given_up.is_none_or(|it| it.iter().any(covers));
         if let Some(bytes) = read {
             scan.supply(bytes);
         }
@@ -171,6 +193,9 @@ impl<'a> Replay<'a> {
                         object = segment.name(),
                         "skipping the producers of a missing or damaged object"
                     );
+                    let id = segment.id;
+                    let (first, last) = self.skipped.take().map_or((id, id), |it| it.into_inner());
+                    self.skipped = Some(first.min(id)..=last.max(id));
                     self.producers.forget_transactional();
                     break;
                 }

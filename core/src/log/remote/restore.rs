@@ -8,7 +8,8 @@
 //! | no segment from the offset on has a snapshot | `Replay` |
 //! | otherwise | `Read` the first such snapshot |
 //! | the snapshot is intact | `Done` at the end of its segment |
-//! | it is missing or damaged | `Read` the next one; `Retry` after the last |
+//! | it is missing or damaged | `Read` the next one; `Replay` after the last |
+//! | the store has failed | the same, but `Retry` after the last |
 
 use alloc::boxed::Box;
 
@@ -30,7 +31,7 @@ pub enum RestoreStep {
     Done(i64, Option<Bytes>),
     /// The leader has not committed a manifest to this store. Load it again later.
     Stale,
-    /// No snapshot was readable. Load the manifest again later.
+    /// The store has failed. Load the manifest again later.
     Retry,
 }
 
@@ -70,7 +71,8 @@ impl Restore {
         self.step.clone()
     }
 
-    /// Takes the snapshot, unless the read has failed. Returns its damage, for the driver's log.
+    /// Takes the snapshot, unless the read has failed. That of a missing object is empty. Returns
+    /// its damage, for the driver's log.
     pub fn on_read(&mut self, snapshot: Option<Bytes>) -> Option<Corrupt> {
         let (RestoreStep::Read(segment), Some(manifest)) = (&self.step, &self.manifest) else {
             return None;
@@ -80,6 +82,7 @@ impl Restore {
         self.step = match manifest.restart_point(segment.end + 1) {
             _ if checked == Some(Ok(())) => RestoreStep::Done(segment.end, snapshot),
             Some(later) if self.reads < RESTART_POINTS_MAX => RestoreStep::Read(*later),
+            _ if checked.is_some() => RestoreStep::Replay(Box::new(manifest.clone())),
             _ => RestoreStep::Retry,
         };
         checked?.err()
@@ -181,11 +184,12 @@ mod tests {
                 prop_assert_eq!(damage.is_some(), it.snapshot_bytes == 2);
             }
             let mut later = (10..).step_by(10).zip(snapshots).filter(|it| it.0 >= offset);
-            let first = later.clone().find(|it| it.1 == 3);
+            let last_read = later.clone().map(|it| it.1).filter(|it| *it > 0).last();
+            let first = later.find(|it| it.1 == 3);
             let expected = match first {
                 _ if flaw < 5 => RestoreStep::Stale,
                 Some((start, _)) => RestoreStep::Done(start, Some(intact)),
-                None if later.any(|it| it.1 > 0) => RestoreStep::Retry,
+                None if last_read == Some(1) => RestoreStep::Retry,
                 None if offset > end => RestoreStep::Done(end, None),
                 None => RestoreStep::Replay(Box::new(restore.manifest.clone().unwrap())),
             };

@@ -56,8 +56,9 @@ pub(super) enum Verdict {
         stored_end: Option<i64>,
     },
     RaiseEpoch(i32),
-    /// Record the entry, and then commit the manifest.
-    Start(Entry, Manifest),
+    /// Give up the lost objects that a log at one of these offsets needs, record the entry, and
+    /// then commit the manifest.
+    Start(Vec<i64>, Entry, Manifest),
 }
 
 /// A comparison in progress.
@@ -492,7 +493,7 @@ impl Start {
             manifest.truncate(shared_end);
             entry.truncate(shared_end);
         }
-        self.begin(log)
+        self.begin(log.log_start())
     }
 
     /// Whether the log has continued in another store since this manifest was written.
@@ -515,8 +516,8 @@ impl Start {
         last.max(self.tail_session).saturating_add(step)
     }
 
-    fn begin(self, log: &Log) -> Verdict {
-        let (local_start, is_take_over) = (log.log_start(), self.is_take_over());
+    fn begin(self, local_start: i64) -> Verdict {
+        let is_take_over = self.is_take_over();
         let accepts_loss = self.takes_over_on(Terms::accepts_loss);
         let (mut manifest, mut entry) = (self.manifest, self.entry);
         if let Some(lineage) = self.lineage {
@@ -530,10 +531,7 @@ impl Start {
             }
         }
         if is_take_over {
-            let last = manifest.segments.last();
-            let is_cut = last.is_some_and(|it| it.snapshot_bytes == 0);
-            let needs_producers = is_cut || log.log_end() == local_start;
-            entry.skippable_before = (accepts_loss && needs_producers).then_some(entry.sessions.1);
+            entry.given_up.clear();
         }
         if self.is_disabled {
             entry.truncate(EVERYTHING);
@@ -556,7 +554,11 @@ impl Start {
             local_start,
             ..entry
         };
-        Verdict::Start(entry, manifest)
+        // An empty follower starts at the first offset, and an empty leader at the second.
+        let mut surveys = Vec::from([local_start, manifest.end()]);
+        surveys.dedup();
+        surveys.retain(|_| accepts_loss);
+        Verdict::Start(surveys, entry, manifest)
     }
 }
 

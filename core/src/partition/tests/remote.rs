@@ -84,6 +84,21 @@ fn leader_after_remote_records_waits_for_their_producers() {
     let (from, to) = (0, 9);
     send(&mut world, RemoteInput::Advance { epoch, from, to });
     world.open(0, world.reopen);
+    let follow = |world: &World| {
+        let query = FetchQuery {
+            offset: 11,
+            max_bytes: 1000,
+            at_least_one: true,
+            isolation: Isolation::LogEnd,
+            current_leader_epoch: None,
+            last_fetched_epoch: Some(0),
+            anywhere: false,
+        };
+        world.partition.fetch(&query).err()
+    };
+    assert_ne!(follow(&world), Some(QueryError::RemoteUnavailable));
+    let stopped = RemoteInput::Stopped(world.partition.replication().epoch(), None);
+    send(&mut world, stopped);
     let restored = |world: &World, offset| RemoteInput::Restored {
         task: world.partition.remote_task().unwrap(),
         offset,
@@ -94,6 +109,8 @@ fn leader_after_remote_records_waits_for_their_producers() {
         send(&mut world, input);
         assert_eq!(accepts_append(&mut world), is_writable);
         assert_eq!(world.partition.offsets().log_end, log_end);
+        let is_held_back = follow(&world) == Some(QueryError::RemoteUnavailable);
+        assert_eq!(is_held_back, !is_writable);
     }
 }
 

@@ -4,7 +4,7 @@ use super::{Input, RemoteLogManager, State};
 use crate::probe::{self, Machine, input_kinds};
 
 input_kinds!(Input, "NextAction" {
-    Loaded Committed Uploaded Deleted Listed Failed Found Recorded Inspected Compared
+    Loaded Committed Uploaded Deleted Listed Failed Found Recorded Inspected Compared Surveyed
 });
 
 pub(crate) static MACHINE: Machine = Machine {
@@ -20,7 +20,7 @@ pub(crate) static MACHINE: Machine = Machine {
 pub(super) fn state(machine: &RemoteLogManager) -> probe::State {
     let phase = match machine.state {
         State::Unloaded => "unloaded",
-        State::Loaded(_) | State::Starting(_) => "starting",
+        State::Loaded(_) | State::Starting(_) | State::Surveying(..) => "starting",
         State::Announcing(_) | State::Announced(_) => "announcing",
         State::Committing(_) | State::Committed(_) => "committing",
         State::Owner(_) => "owner",

@@ -12,7 +12,7 @@ use super::*;
 use crate::{
     controller::Request,
     log::remote::{
-        CompareStep, Comparison, Found, Likeness, Overlap, RemoteConfig, Stop,
+        CompareStep, Comparison, Found, Likeness, Overlap, RemoteConfig, Replay, Stop,
         changes::{self, Change},
         claim::{self, Access, Intent, Obstacle, Owner, Step, Terms},
         deleted::{self, DeletedTopics, Outcome},
@@ -189,6 +189,11 @@ impl Cluster {
                 Input::Inspected(it.finish(fixture.now))
             }
             Action::Compare(it) => Input::Compared(it.clone(), compare(&it, fixture, store)),
+            Action::Survey(manifest, offset) => {
+                let mut survey = Replay::survey(&manifest, offset, fixture.now);
+                producers::run(store, &mut survey).unwrap();
+                Input::Surveyed(survey.skipped())
+            }
             _ => Input::Listed(store.objects.keys().cloned().collect()),
         }
     }

@@ -42,7 +42,16 @@ pub(super) fn replayed_on(
     offset: i64,
 ) -> Result<Vec<(i64, Option<i64>)>, String> {
     let manifest = store.manifest();
-    let mut replay = Replay::new(&manifest, entry, offset, Timestamp(0));
+    run(
+        store,
+        &mut Replay::new(&manifest, entry, offset, Timestamp(0)),
+    )
+}
+
+pub(super) fn run(
+    store: &Store,
+    replay: &mut Replay<'_>,
+) -> Result<Vec<(i64, Option<i64>)>, String> {
     let mut read = None;
     loop {
         match replay.step(read.take()) {
@@ -156,5 +165,9 @@ fn damaged_truncated_or_missing_object_stops_the_replay() {
     missing.objects.remove(&name);
     for store in [&store, &short, &missing] {
         assert_eq!(replayed(store, offsets.end), Err(name.clone()));
+        let manifest = store.manifest();
+        let mut survey = Replay::survey(&manifest, offsets.end, Timestamp(0));
+        assert_eq!(run(store, &mut survey).unwrap(), [(0, None)]);
+        assert!(survey.skipped().is_some_and(|it| it.start() == it.end()));
     }
 }

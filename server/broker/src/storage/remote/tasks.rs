@@ -439,6 +439,11 @@ impl<I: Io> Job<I> {
                 let likeness = self.compare(&overlap).await?;
                 Input::Compared(overlap, likeness)
             }
+            Action::Survey(manifest, offset) => {
+                let mut survey = Replay::survey(&manifest, offset, self.remote.io.now().wall);
+                let _ = self.run_replay(&mut survey).await?;
+                Input::Surveyed(survey.skipped())
+            }
             Action::Commit(manifest) => {
                 self.check_owner().await?;
                 let name = names::in_partition(self.key, names::MANIFEST);
@@ -562,6 +567,10 @@ impl<I: Io> Job<I> {
     ) -> io::Result<Result<Option<Bytes>, Stop>> {
         let entry = self.cluster.entry(self.key);
         let mut replay = Replay::new(manifest, &entry, offset, self.remote.io.now().wall);
+        self.run_replay(&mut replay).await
+    }
+
+    async fn run_replay(&self, replay: &mut Replay<'_>) -> io::Result<Result<Option<Bytes>, Stop>> {
         let object = |it: RemoteSegment| names::in_partition(self.key, &it.name());
         let mut read = None;
         loop {
@@ -593,13 +602,23 @@ impl<I: Io> Job<I> {
             match restore.step() {
                 RestoreStep::Read(segment) => {
                     let name = names::in_partition(self.key, &segment.name());
-                    let read = store.get_range(&name, segment.snapshot_range()).await;
+                    let read = match store.get_range(&name, segment.snapshot_range()).await {
+                        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Bytes::new()),
+                        read => read,
+                    };
                     if let Some(corrupt) = restore.on_read(read.ok()) {
                         store.report(Operation::Fetch, &name, io::Error::other(corrupt));
                     }
                 }
                 RestoreStep::Replay(manifest) => {
-                    return Some((offset, self.replay(&manifest, offset).await.ok()?.ok()?));
+                    let stop = match self.replay(&manifest, offset).await.ok()? {
+                        Ok(snapshot) => return Some((offset, snapshot)),
+                        Err(stop) => stop,
+                    };
+                    if self.stop.replace((stop, true)) != Some((stop, true)) {
+                        tracing::error!(partition = %self.partition.name(), "cannot follow the leader: {stop}");
+                    }
+                    return None;
                 }
                 RestoreStep::Done(offset, snapshot) => return Some((offset, snapshot)),
                 RestoreStep::Stale if is_overdue => {

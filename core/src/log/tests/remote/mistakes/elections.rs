@@ -101,36 +101,44 @@ fn elect_empty(cluster: &mut Cluster, bucket: &mut Bucket) -> Fixture {
     empty
 }
 
-/// Whether an empty replica would get its producers if the last object were lost.
-fn skips_last_object(cluster: &Cluster, bucket: &Bucket) -> bool {
-    let mut store = bucket.store.clone();
-    let last = *store.manifest().segments().last().unwrap();
-    store.objects.remove(&last.name()).unwrap();
+fn lose_object(bucket: &mut Bucket, from_end: usize) {
+    let manifest = bucket.store.manifest();
+    let segment = manifest.segments().iter().nth_back(from_end).unwrap();
+    bucket.store.objects.remove(&segment.name()).unwrap();
+}
+
+/// Whether an empty replica gets its producers at the end of the remote log.
+fn can_start(cluster: &Cluster, bucket: &Bucket) -> bool {
     let entry = Ledger::of(&cluster.image).entry(KEY);
-    producers::replayed_on(&store, &entry, last.offsets().end).is_ok()
+    producers::replayed_on(&bucket.store, &entry, bucket.store.manifest().end()).is_ok()
 }
 
 #[test]
-fn accepted_loss_covers_only_the_objects_whose_producers_were_needed_then() {
-    let (mut cluster, mut bucket, first) = (Cluster::new(1), Bucket::default(), log_of(20));
-    cluster.lead(&first, &mut bucket, 0);
-    cluster.take_over(Terms::AcceptLoss);
-    assert_eq!(cluster.lead(&first, &mut bucket, 0), Action::Wait);
-    let mut second = elect_empty(&mut cluster, &mut bucket);
-    assert!(!skips_last_object(&cluster, &bucket));
-
-    for terms in [Terms::AcceptLoss, Terms::Plain, Terms::AcceptLoss] {
+fn accepted_loss_covers_only_the_objects_that_were_lost_then() {
+    let (mut cluster, mut bucket) = (Cluster::new(1), Bucket::default());
+    cluster.lead(&log_of(30), &mut bucket, 0);
+    let mut leader = elect_empty(&mut cluster, &mut bucket);
+    let take_over = |cluster: &mut Cluster, bucket: &mut Bucket, terms| {
         cluster.take_over(terms);
+        // The next leader has the same consent.
         for _ in 0..2 {
-            assert_eq!(cluster.lead(&second, &mut bucket, 0), Action::Wait);
-            assert_eq!(skips_last_object(&cluster, &bucket), terms != Terms::Plain);
+            assert_eq!(cluster.lead(&leader, bucket, 0), Action::Wait);
+            assert_eq!(can_start(cluster, bucket), terms == Terms::AcceptLoss);
             cluster.elect(cluster.epoch + 1);
+        }
+    };
+    take_over(&mut cluster, &mut bucket, Terms::AcceptLoss);
+    for from_end in 0..2 {
+        lose_object(&mut bucket, from_end);
+        assert!(!can_start(&cluster, &bucket));
+        for terms in [Terms::AcceptLoss, Terms::Plain, Terms::AcceptLoss] {
+            take_over(&mut cluster, &mut bucket, terms);
         }
     }
 
-    append(&mut second, cluster.epoch, 20);
-    assert_eq!(cluster.lead(&second, &mut bucket, 0), Action::Wait);
-    assert!(bucket.store.manifest().end() > second.log.log_start());
-    elect_empty(&mut cluster, &mut bucket);
-    assert!(!skips_last_object(&cluster, &bucket));
+    append(&mut leader, cluster.epoch, 20);
+    assert_eq!(cluster.lead(&leader, &mut bucket, 0), Action::Wait);
+    assert!(bucket.store.manifest().end() > leader.log.log_start());
+    lose_object(&mut bucket, 0);
+    assert!(!can_start(&cluster, &bucket));
 }
