@@ -77,10 +77,9 @@ impl Partition {
         }
     }
 
-    /// Validates a fetch and plans its read.
-    pub fn fetch(&self, query: &FetchQuery) -> Result<Fetched, QueryError> {
+    /// Checks that this replica may serve `query` at all.
+    fn check_fetchable(&self, query: &FetchQuery) -> Result<(), QueryError> {
         self.check_online()?;
-        let by_leader = self.replication.is_leader();
         if query.anywhere {
             self.check_epoch(query.current_leader_epoch)?;
         } else if query.isolation.needs_leader() || query.current_leader_epoch.is_some() {
@@ -89,6 +88,13 @@ impl Partition {
         if query.isolation == Isolation::LogEnd && self.lacks_needed_object() {
             return Err(QueryError::RemoteUnavailable);
         }
+        Ok(())
+    }
+
+    /// Validates a fetch and plans its read.
+    pub fn fetch(&self, query: &FetchQuery) -> Result<Fetched, QueryError> {
+        self.check_fetchable(query)?;
+        let by_leader = self.replication.is_leader();
         let mut offsets = self.offsets();
         let upto = Self::end_at(&self.log, &offsets, query.isolation);
         if query.isolation.needs_leader() {
