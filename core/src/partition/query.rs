@@ -85,7 +85,7 @@ impl Partition {
         } else if query.isolation.needs_leader() || query.current_leader_epoch.is_some() {
             self.check_readable(query.current_leader_epoch)?;
         }
-        if query.isolation == Isolation::LogEnd && self.lacks_needed_object() {
+        if query.isolation == Isolation::LogEnd && self.is_behind_uploads() {
             return Err(QueryError::RemoteUnavailable);
         }
         Ok(())

@@ -272,10 +272,12 @@ impl Partition {
             && self.log.lacks_producer_state()
     }
 
-    /// Whether this leader has stopped before it had its producers. A follower would discard its
-    /// log in order to follow, although that may have the only copy of a lost object's records.
-    pub(super) fn lacks_needed_object(&self) -> bool {
-        self.leader_awaits_producers() && self.has_stopped_tiering()
+    /// Whether this leader still needs the store to catch up with the uploads. A follower would
+    /// discard its log in order to follow, and that may have the only copy of a lost object.
+    pub(super) fn is_behind_uploads(&self) -> bool {
+        self.leader_awaits_producers()
+            || self.log.log_end() < self.config.remote.uploaded_end
+                && self.may_reuse_remote_offset()
     }
 
     /// The retention of the local log, if it differs from the topic's. A follower deletes only what

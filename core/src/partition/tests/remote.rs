@@ -33,12 +33,27 @@ fn accepts_append(world: &mut World) -> bool {
     is_appended
 }
 
+/// Whether a follower with a longer log must wait, instead of truncating it.
+fn holds_back_followers(world: &World) -> bool {
+    let query = FetchQuery {
+        offset: 11,
+        max_bytes: 1000,
+        at_least_one: true,
+        isolation: Isolation::LogEnd,
+        current_leader_epoch: None,
+        last_fetched_epoch: Some(0),
+        anywhere: false,
+    };
+    world.partition.fetch(&query).err() == Some(QueryError::RemoteUnavailable)
+}
+
 #[test]
 fn leader_assigns_no_offset_that_the_store_may_have() {
     // The log ends at offset 1. A comparison has an epoch relative to the leader's, and an end.
     for (is_restored, uploaded_end, comparisons, expected) in [
         (false, 1, &[][..], true),
         (false, 2, &[], false),
+        (false, 2, &[(0, 2)], false),
         (false, 1, &[(0, 2)], false),
         (false, 1, &[(-1, 2)], true),
         (true, 1, &[], false),
@@ -63,9 +78,11 @@ fn leader_assigns_no_offset_that_the_store_may_have() {
             })));
         }
         let case = (is_restored, uploaded_end, comparisons);
+        assert_eq!(holds_back_followers(&world), uploaded_end > 1, "{case:?}");
         assert_eq!(accepts_append(&mut world), expected, "{case:?}");
         let stopped = RemoteInput::Stopped(readable.leader_epoch, Some(Arc::new(readable)));
         world.step(Input::Remote(Box::new(stopped)));
+        assert_eq!(holds_back_followers(&world), uploaded_end > 1, "{case:?}");
         assert_eq!(accepts_append(&mut world), expected, "stopped, {case:?}");
     }
 }
@@ -84,19 +101,7 @@ fn leader_after_remote_records_waits_for_their_producers() {
     let (from, to) = (0, 9);
     send(&mut world, RemoteInput::Advance { epoch, from, to });
     world.open(0, world.reopen);
-    let follow = |world: &World| {
-        let query = FetchQuery {
-            offset: 11,
-            max_bytes: 1000,
-            at_least_one: true,
-            isolation: Isolation::LogEnd,
-            current_leader_epoch: None,
-            last_fetched_epoch: Some(0),
-            anywhere: false,
-        };
-        world.partition.fetch(&query).err()
-    };
-    assert_ne!(follow(&world), Some(QueryError::RemoteUnavailable));
+    assert!(holds_back_followers(&world));
     let stopped = RemoteInput::Stopped(world.partition.replication().epoch(), None);
     send(&mut world, stopped);
     let restored = |world: &World, offset| RemoteInput::Restored {
@@ -109,8 +114,7 @@ fn leader_after_remote_records_waits_for_their_producers() {
         send(&mut world, input);
         assert_eq!(accepts_append(&mut world), is_writable);
         assert_eq!(world.partition.offsets().log_end, log_end);
-        let is_held_back = follow(&world) == Some(QueryError::RemoteUnavailable);
-        assert_eq!(is_held_back, !is_writable);
+        assert_eq!(holds_back_followers(&world), !is_writable);
     }
 }
 
