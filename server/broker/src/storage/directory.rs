@@ -318,7 +318,11 @@ impl<I: Io> Directory<I> {
         }
         let removed = match disk.remove_file(&marker).await {
             Ok(()) => disk.sync_dir(&self.path).await.map(|()| true),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+            // An earlier start may have ended before its sync. A power loss would then restore the
+            // marker, and recovery would trust files that this process has written.
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                disk.sync_dir(&self.path).await.map(|()| false)
+            }
             Err(error) => Err(error),
         };
         self.was_clean = removed.map_err(|source| OpenError::Io {
