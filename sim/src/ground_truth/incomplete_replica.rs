@@ -26,12 +26,22 @@ pub(super) const PROMISE: &str = "Every member of the ISR and the ELR, and a maj
 /// truncation restores the previous set.
 const VOTER_SETS_KEPT: usize = 3;
 
+/// Stands for the metadata log among the partitions.
+const METADATA_KEY: (Uuid, i32) = (Uuid::ZERO, -1);
+
 /// The highest high watermark of a partition.
 #[derive(Clone, Copy, Debug, Default)]
 struct Committed {
     end: i64,
     /// The leader epoch of the record before `end`, unless that record is deleted.
     epoch: Option<i32>,
+}
+
+impl Committed {
+    /// Whether a log with this tail had all of `other`.
+    fn covers(self, other: Self) -> bool {
+        self.end >= other.end && self.epoch >= other.epoch
+    }
 }
 
 #[derive(Default)]
@@ -63,7 +73,7 @@ impl Commits {
         for key in Vec::from_iter(self.partitions.keys().copied()) {
             self.on_replaced(key, id);
         }
-        self.scans.retain(|(node, _), _| *node != id);
+        self.on_replaced(METADATA_KEY, id);
     }
 
     /// A fault has removed or replaced the files of one replica.
@@ -160,7 +170,10 @@ impl Commits {
         let log_name = broker.metadata.raft.log().name();
         for handle in replicas {
             let is_metadata = handle.name() == log_name;
-            let key = (handle.topic_id(), handle.name().partition);
+            let key = match is_metadata {
+                true => METADATA_KEY,
+                false => (handle.topic_id(), handle.name().partition),
+            };
             let committed = match is_metadata {
                 true => &mut self.metadata,
                 false if partitions.contains_key(&key) => self.partitions.entry(key).or_default(),
@@ -278,9 +291,7 @@ impl Commits {
                 if removed.is_some_and(|it| it.end <= committed.end) {
                     self.removed_tails.remove(&(key, id));
                 }
-            } else if removed
-                .is_some_and(|it| it.end >= committed.end && it.epoch >= committed.epoch)
-            {
+            } else if removed.is_some_and(|it| it.covers(committed)) {
                 // The replica held these records until its disk was replaced.
             } else if !self.excused.contains(&(key, id)) {
                 let end = committed.end;
@@ -299,7 +310,9 @@ impl Commits {
             .filter(|id| !self.holds(cluster, *id, METADATA_PARTITION_DIR, committed));
         let mut counts = |id: &&i32| {
             let wipe = cluster.server(**id).and_then(|it| it.wipe);
+            let removed = self.removed_tails.get(&(METADATA_KEY, **id));
             wipe.is_some_and(|it| committed.end <= it.metadata_end)
+                || removed.is_some_and(|it| it.covers(committed))
                 || self.restored_voter == Some(**id)
                 || self.holds(cluster, **id, METADATA_PARTITION_DIR, committed)
                 || self.clones.iter().any(|(of, disk)| {
