@@ -180,11 +180,9 @@ impl<I: Io> PartitionHandle<I> {
                 return Ok(found);
             }
             next = self.query(|machine| {
-                Ok(machine.log().plan_time(
-                    timestamp,
-                    machine.end_for(isolation),
-                    Some(plan.segment),
-                ))
+                // A higher bound would skip what became visible in this segment during its search.
+                let upto = machine.end_for(isolation).min(plan.upto);
+                Ok(machine.log().plan_time(timestamp, upto, Some(plan.segment)))
             })?;
         }
         Ok(None)
