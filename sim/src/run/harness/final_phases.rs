@@ -304,6 +304,9 @@ impl Harness {
         self.record_quiet_period(true);
         // A stream's label determines its values, so labels must not change.
         if self.is_single_node() && self.world().random("a broker stands still").chance(1, 2) {
+            // The members commit their last records first. One that waits for a commit does not
+            // poll, and rightly leaves the group after `max.poll.interval.ms`.
+            clock.sleep(member::SESSION_TIMEOUT).await;
             let broker = self.servers()[0].node();
             broker.pause();
             clock.sleep(member::SESSION_TIMEOUT * 2).await;
