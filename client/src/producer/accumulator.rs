@@ -309,6 +309,7 @@ impl Accumulator {
             if let Some(oldest) = queue.oldest() {
                 wake_by(oldest.after(self.config.delivery_timeout));
             }
+            let node = leader(partition).inspect(|it| queue.set_leader(*it));
             let at = match queue.next(now, queue_config, &mut self.identity) {
                 Next::Send(at) => at,
                 Next::NotBefore(at) => {
@@ -321,7 +322,7 @@ impl Accumulator {
                 }
                 Next::Wait | Next::Empty => continue,
             };
-            let Some(node) = leader(partition) else {
+            let Some(node) = node else {
                 work.needs_leader = true;
                 continue;
             };

@@ -7,7 +7,8 @@
 //! * A batch gets its sequence when first sent, and keeps it while it may have been written.
 //! * The first batch of a producer ID and epoch is sent alone. A broker without state for the
 //!   producer accepts any sequence, so a later batch could overtake it. The same applies after an
-//!   idle period or topic recreation, when the broker may have no producer state.
+//!   idle period, a topic recreation or a leader change, when the broker may have no producer
+//!   state. A replica has none if it was copied after the producer's records were deleted.
 //! * A retry must be the oldest unacknowledged batch, and is sent alone.
 //! * A failed batch leaves a *gap*, and no new sequences are assigned until the gap is closed. If
 //!   the batch was definitely not written, no later batch was either, and the remaining batches are
@@ -106,6 +107,9 @@ pub(crate) struct PartitionQueue {
     numbered: u64,
     /// The last acknowledgement under `identity`, when the broker had this producer's state.
     acked_at: Option<Instant>,
+    leader: Option<i32>,
+    /// `leader` has changed since the last batch was sent.
+    has_moved: bool,
     /// Zero if unknown.
     topic_id: Uuid,
     /// Failed batches by number, and whether each was definitely not written.
@@ -154,14 +158,19 @@ impl PartitionQueue {
         }
     }
 
+    /// Updates the leader. The acknowledgements of an earlier one say nothing about its state.
+    pub(crate) fn set_leader(&mut self, node: i32) {
+        self.has_moved |= self.leader.replace(node).is_some_and(|it| it != node);
+    }
+
     /// Whether the queue has batches, or had one acknowledged at or after `since`.
     pub(crate) fn is_used_since(&self, since: Instant) -> bool {
         !self.is_empty() || self.acked_at.is_some_and(|at| at >= since)
     }
 
     fn is_established(&self, now: Instant) -> bool {
-        self.acked_at
-            .is_some_and(|at| now.since(at) < PRODUCER_STATE_TTL)
+        let is_recent = |at| now.since(at) < PRODUCER_STATE_TTL;
+        !self.has_moved && self.acked_at.is_some_and(is_recent)
     }
 
     /// The batch that accepts new records.
@@ -309,6 +318,9 @@ impl PartitionQueue {
 
     /// Marks the batch at index `at` as in flight, and assigns its sequence if it has none.
     pub(crate) fn send(&mut self, at: usize, queue_config: QueueConfig) -> Option<&mut Batch> {
+        if std::mem::take(&mut self.has_moved) {
+            self.acked_at = None;
+        }
         let identity = self.identity;
         let batch = self.batches.get_mut(at)?;
         if queue_config.idempotent && batch.sequence.is_none() {

@@ -154,6 +154,7 @@ struct World {
     next_producer: i64,
     /// Epochs start near exhaustion. A new producer ID does not fence old requests.
     last_epochs: bool,
+    elections: i32,
 }
 
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -186,6 +187,7 @@ impl World {
             records: Vec::new(),
             next_producer: 100,
             last_epochs,
+            elections: 0,
         }
     }
 
@@ -206,7 +208,7 @@ impl World {
 
     /// Drains the accumulator and returns its next deadline.
     fn work(&mut self) -> Option<Instant> {
-        let leader = |p: &TopicPartition| Some(1 + p.partition % 2);
+        let leader = |p: &TopicPartition| Some(1 + (p.partition + self.elections) % 2);
         let work = self.accumulator.work(self.now, leader);
         for (node, drained_batches) in work.requests {
             self.wire.push(Request {
@@ -552,6 +554,39 @@ fn first_batch_after_idling_or_topic_recreation_is_not_overtaken() {
         // The first batch goes to the old leader, and the second would reach the new one.
         world.arrive(0, RequestResult::RetriableError);
         world.arrive(0, RequestResult::Responded);
+        world.finish();
+        world.check();
+    }
+}
+
+#[test]
+fn batch_for_a_new_leader_without_producer_state_overtakes_none() {
+    for old_result in [RequestResult::RetriableError, RequestResult::Responded] {
+        let mut world = World::new(false);
+        let send = |world: &mut World| {
+            world.append(0);
+            world.now = world.now.after(Duration::from_secs(1));
+            // The first drain only requests a producer ID.
+            world.work();
+            world.work();
+        };
+        send(&mut world);
+        world.arrive(0, RequestResult::Responded);
+        send(&mut world);
+        world.elections += 1;
+        send(&mut world);
+        send(&mut world);
+        assert_eq!(world.wire.len(), 1, "the old leader has not responded");
+        world.arrive(0, old_result);
+        let leader = world.leaders.get_mut(&partition(0)).unwrap();
+        leader.producers.clear();
+        send(&mut world);
+        send(&mut world);
+        assert_eq!(world.wire.len(), 1, "the new leader has not responded");
+        world.arrive(0, RequestResult::Responded);
+        send(&mut world);
+        send(&mut world);
+        assert!(world.wire.len() > 1, "the pipeline stays closed");
         world.finish();
         world.check();
     }
