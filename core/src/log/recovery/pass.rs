@@ -31,6 +31,9 @@ use crate::{
 /// The smallest atomic write unit of disks in use.
 const SECTOR_BYTES: u64 = 512;
 
+/// The adjacent batches that one write covers.
+const REWRITTEN_BATCHES_MAX: usize = 64;
+
 /// The progress of the pass.
 #[derive(Debug)]
 pub(super) struct Pass {
@@ -257,11 +260,7 @@ impl Recovery {
             marks::WRITTEN_AGAIN.reach();
             // A sync that failed before the crash may have left these bytes only in the
             // page cache, marked clean. A sync persists them only after a rewrite.
-            out.push(Effect::Write {
-                file: FileName::Log(found.segment.base),
-                at: position,
-                pieces: alloc::vec![bytes.clone()],
-            });
+            rewrite(FileName::Log(found.segment.base), position, bytes, out);
         }
         self.bytes_checked += bytes.len() as u64;
         pass.seen_batch = true;
@@ -612,6 +611,27 @@ impl Recovery {
     }
 }
 
+/// Writes a batch at `position`, together with the previous one if that ends there.
+fn rewrite(file: FileName, position: u64, batch: &Bytes, out: &mut Vec<Effect>) {
+    match out.last_mut() {
+        Some(Effect::Write {
+            file: last,
+            at,
+            pieces,
+        }) if *last == file
+            && pieces.len() < REWRITTEN_BATCHES_MAX
+            && *at + pieces.iter().map(|it| it.len() as u64).sum::<u64>() == position =>
+        {
+            pieces.push(batch.clone());
+        }
+        _ => out.push(Effect::Write {
+            file,
+            at: position,
+            pieces: alloc::vec![batch.clone()],
+        }),
+    }
+}
+
 /// Removes segments from one end of the log, and syncs after each. A power loss may keep any subset
 /// of unsynced removals, which would leave a gap.
 fn remove_segments<'a>(segments: impl Iterator<Item = &'a Segment>, out: &mut Vec<Effect>) {
@@ -624,6 +644,19 @@ fn remove_segments<'a>(segments: impl Iterator<Item = &'a Segment>, out: &mut Ve
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_adjacent_batches_of_one_segment_share_a_write() {
+        let (mut out, batch) = (Vec::new(), Bytes::from_static(b"ab"));
+        for (base, position) in [(0, 4), (0, 6), (0, 4), (9, 6)] {
+            rewrite(FileName::Log(base), position, &batch, &mut out);
+        }
+        let writes = out.iter().map(|it| match it {
+            Effect::Write { at, pieces, .. } => (*at, pieces.len()),
+            other => panic!("{other:?}"),
+        });
+        assert_eq!(Vec::from_iter(writes), [(4, 2), (4, 1), (6, 1)]);
+    }
 
     #[test]
     fn a_base_offset_is_torn_where_its_sector_ends() {
