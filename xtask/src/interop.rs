@@ -532,13 +532,7 @@ impl InteropPaths {
             let mut pip = Command::new(venv.join("bin/pip"));
             pip.args(["install", "-q", "confluent-kafka", "kafka-python", "pytest"]);
             if includes(HADOOP) {
-                pip.args([
-                    "pyarrow",
-                    "fastavro",
-                    "backports.zstd",
-                    "moto[server]",
-                    "pyiceberg",
-                ]);
+                pip.args(["pyarrow", "fastavro", "moto[server]", "pyiceberg"]);
             }
             pip.args(LAKE_PACKAGES.split(' ').filter(|_| includes(LAKE)));
             pip.args(includes(TIERED).then_some("pyarrow"));

@@ -14,11 +14,11 @@ const ESLINT_CONFIG: &str = "xtask/lint/eslint.config.mjs";
 
 const PYTHON_TOOLS: [&str; 2] = ["ruff==0.17.8", "mypy==2.5.0"];
 const NODE_TOOLS: [&str; 5] = [
-    "eslint@9",
-    "@eslint/js@9",
-    "globals@16",
-    "typescript@5",
-    "@types/node@20",
+    "eslint@10",
+    "@eslint/js@10",
+    "globals@17",
+    "typescript@7",
+    "@types/node@26",
 ];
 
 /// Checks every tracked file, and every untracked one that git does not ignore.

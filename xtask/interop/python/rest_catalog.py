@@ -14,7 +14,7 @@ from collections.abc import Callable
 from lake_fixture import SECRET, Request, serve
 
 SOURCES = pathlib.Path(__file__).absolute().parent.parent / "iceberg"
-LIBS = pathlib.Path.home() / ".cache/apache-iceberg/1.11.0/libs"
+LIBS = pathlib.Path.home() / ".cache/apache-iceberg/1.12.0/libs"
 WAREHOUSE, PREFIX, TOKEN = "main lake", "catalogs/7", f"{SECRET}-token"
 
 Response = tuple[int, object]

@@ -12,7 +12,7 @@ import subprocess
 import sys
 import tempfile
 
-VERSION = os.environ.get("SPARK_VERSION", "4.1.1")
+VERSION = os.environ.get("SPARK_VERSION", "4.1.4")
 HOME = pathlib.Path(os.environ.get("SPARK_PLACE", pathlib.Path.home() / ".cache/apache-spark")) / VERSION
 POM = pathlib.Path(__file__).parent.parent / "spark/pom.xml"
 # What pyspark does not bring.

@@ -6,7 +6,8 @@
   <version>1</version>
   <packaging>pom</packaging>
   <properties>
-    <spark>4.1.1</spark>
+    <!-- The newest version that has an Iceberg runtime. -->
+    <spark>4.1.4</spark>
   </properties>
   <dependencies>
     <dependency>
@@ -23,7 +24,7 @@
     <dependency>
       <groupId>org.apache.iceberg</groupId>
       <artifactId>iceberg-spark-runtime-4.1_2.13</artifactId>
-      <version>1.11.0</version>
+      <version>1.12.0</version>
     </dependency>
   </dependencies>
 </project>

@@ -49,7 +49,7 @@ impl Contender {
             Self::Kafka => "Apache Kafka 4.4.0",
             Self::SyncingKafka => "Kafka that syncs",
             Self::Klite => "klite",
-            Self::Spark => "Apache Spark 4.1.1",
+            Self::Spark => "Apache Spark 4.1.4",
         }
     }
 
