@@ -4,6 +4,8 @@ mod cli;
 
 use std::process::ExitCode;
 
+use libmimalloc_sys::{mi_option_purge_delay, mi_option_set};
+
 /// Record batches are many buffers of varying size, and are freed by a different thread than
 /// allocated them. General-purpose allocators differ by a factor of two on this workload.
 ///
@@ -12,16 +14,15 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// mimalloc's option for the delay, in milliseconds, before freed memory is returned to the OS.
-const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
-
+/// The delay before freed memory is returned to the OS.
+///
 /// Long enough that the next requests reuse their buffers (10 ms cost 50% more CPU). Short enough
 /// that the memory of one burst is released before the next (1 s doubled memory use).
 const PURGE_DELAY_MS: std::ffi::c_long = 100;
 
 fn main() -> ExitCode {
     // SAFETY: there is no other thread yet.
-    unsafe { libmimalloc_sys::mi_option_set(PURGE_DELAY, PURGE_DELAY_MS) };
+    unsafe { mi_option_set(mi_option_purge_delay, PURGE_DELAY_MS) };
     cli::run()
 }
 
@@ -32,7 +33,7 @@ mod tests {
     #[test]
     fn purge_delay_option_id_reads_mimallocs_default() {
         // SAFETY: this only reads an integer option.
-        let delay = unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY) };
+        let delay = unsafe { libmimalloc_sys::mi_option_get(mi_option_purge_delay) };
         assert_eq!(delay, 1000);
     }
 }

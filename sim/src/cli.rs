@@ -127,7 +127,6 @@ fn exit_on_closed_stdout() {
 }
 
 /// Runs the command line. The exit status is 0 if passed, 1 if failed and 2 for a usage error.
-#[must_use]
 pub fn main() -> ExitCode {
     exit_on_closed_stdout();
     let mut command = Cli::command().bin_name(command_name());

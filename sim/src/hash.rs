@@ -58,13 +58,11 @@ pub fn digest(pieces: &[&[u8]]) -> u64 {
         state = (state.rotate_left(23) ^ word).wrapping_mul(0xd6e8_feb8_6659_fd93);
     };
     for piece in pieces {
-        let mut words = piece.chunks_exact(8);
-        for word in &mut words {
-            let mut bytes = [0; 8];
-            bytes.copy_from_slice(word);
-            mix(u64::from_le_bytes(bytes));
+        let (words, tail) = piece.as_chunks();
+        for word in words {
+            mix(u64::from_le_bytes(*word));
         }
-        for byte in words.remainder() {
+        for byte in tail {
             mix(u64::from(*byte) | 0x100);
         }
     }

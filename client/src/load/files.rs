@@ -355,7 +355,6 @@ impl<S: Store, F: Format> Files<S, F> {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt as _;
     use ottla_io::real;
     use ottla_wire::records::TimestampType;
 

@@ -241,7 +241,7 @@ impl Elector<'_> {
             if is_intact && *current.isr == [broker] && !eligible.any(may_lead) {
                 return Err(LAST_IN_SYNC);
             }
-            target.unclean_broker = Some(broker).filter(|_| !is_intact);
+            target.unclean_broker = (!is_intact).then_some(broker);
             target = target.without(broker);
         }
         Ok(self.change_partition(topic, index, target, |id| self.is_active(id)))

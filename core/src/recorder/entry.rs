@@ -4,9 +4,9 @@
 //! [`Head`] and a body in postcard's encoding.
 
 use alloc::vec::Vec;
-use core::fmt;
+use core::{convert::Infallible, fmt};
 
-use postcard::ser_flavors::Flavor;
+use postcard::{BufferFull, ser_flavors::Flavor};
 use serde::{Deserialize, Serialize};
 
 use crate::time::{Now, Timestamp};
@@ -149,27 +149,28 @@ struct Buffer<'a>(&'a mut Vec<u8>, usize);
 
 impl Flavor for Buffer<'_> {
     type Output = ();
+    type PushError = BufferFull;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), BufferFull> {
+        if self.0.len() >= self.1 {
+            return Err(BufferFull);
+        }
         self.0.push(byte);
         Ok(())
     }
 
-    /// Every length and integer passes through here, so `try_push` needs no check of its own.
     #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), BufferFull> {
         if self.0.len() + bytes.len() > self.1 {
-            return Err(postcard::Error::SerializeBufferFull);
+            return Err(BufferFull);
         }
-        match bytes {
-            [byte] => self.0.push(*byte),
-            _ => self.0.extend_from_slice(bytes),
-        }
+        self.0.extend_from_slice(bytes);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }

@@ -298,10 +298,7 @@ pub(super) enum Unreadable {
 
 /// Decodes a whole body.
 pub(super) fn read<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Unreadable> {
-    match postcard::take_from_bytes(body) {
-        Ok((value, [])) => Ok(value),
-        _ => Err(Unreadable::Invalid),
-    }
+    postcard::from_bytes_exact(body).map_err(|_| Unreadable::Invalid)
 }
 
 impl Machine {

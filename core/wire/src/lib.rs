@@ -70,30 +70,37 @@ macro_rules! generated {
 
 generated!(
     /// Requests, responses and their headers.
-    messages, "rpc.rs"
+    messages,
+    "rpc.rs"
 );
 generated!(
     /// The records of the metadata log, `__cluster_metadata`.
-    metadata, "metadata.rs"
+    metadata,
+    "metadata.rs"
 );
 generated!(
     /// The records of `__consumer_offsets`, and the subscriptions and assignments of the classic
     /// consumer protocol.
-    group, "group.rs"
+    group,
+    "group.rs"
 );
 generated!(
     /// The records of `__transaction_state`, and the markers that end a transaction.
-    transaction, "transaction.rs"
+    transaction,
+    "transaction.rs"
 );
 generated!(
     /// The records of `__share_group_state`.
-    share, "share.rs"
+    share,
+    "share.rs"
 );
 generated!(
     /// Producer state snapshots, and the metadata records of remote log segments.
-    storage, "storage.rs"
+    storage,
+    "storage.rs"
 );
 generated!(
     /// KRaft's quorum state and control records.
-    raft, "raft.rs"
+    raft,
+    "raft.rs"
 );

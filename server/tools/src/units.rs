@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jiff::{Span, SpanRelativeTo, Timestamp, Zoned, civil::DateTime, tz::TimeZone};
+use jiff::{Span, SpanRelativeTo, Timestamp, ZonedDateTime, civil::DateTime, tz::TimeZone};
 
 /// A time on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,8 +39,11 @@ pub fn parse_time(text: &str) -> Result<Time, String> {
             _ => Err(invalid()),
         };
     }
-    let local = || text.parse::<DateTime>()?.to_zoned(TimeZone::system());
-    let zoned = || text.parse::<Zoned>().or_else(|_| local());
+    let local = || {
+        text.parse::<DateTime>()?
+            .to_zoned_datetime(TimeZone::system())
+    };
+    let zoned = || text.parse::<ZonedDateTime>().or_else(|_| local());
     match text.parse().or_else(|_| zoned().map(|it| it.timestamp())) {
         Ok(time) => Ok(Time::At(Timestamp::as_millisecond(time))),
         // rpk writes an age as a negative duration.

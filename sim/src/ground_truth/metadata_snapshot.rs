@@ -33,5 +33,5 @@ pub(super) fn difference(image: &MetadataImage) -> Option<String> {
 }
 
 fn serialized(value: &impl serde::Serialize) -> Vec<u8> {
-    postcard::to_extend(value, Vec::new()).expect("flight recordings serialize the metadata too")
+    postcard::to_vec(value).expect("flight recordings serialize the metadata too")
 }

@@ -185,7 +185,7 @@ impl TieredLog {
                 "{name} does not have the committed batches of offsets {offsets:?}"
             ));
         }
-        let aborts = Some(&self.aborts).filter(|_| self.known_from == 0);
+        let aborts = (self.known_from == 0).then_some(&self.aborts);
         remote_index::check(segment, object, aborts)
             .map_err(|it| format!("the index of {name} {it}"))
     }

@@ -34,7 +34,7 @@ async fn write(client: &ModelClient, mut random: SimRandom) {
         return;
     };
     let (keys, pause_max) = (random.pick(&[3, 10, 60]), random.pick(&[40_000, 150_000]));
-    for burst in 0_u64.. {
+    for burst in 0..=u64::MAX {
         let mut deliveries = Vec::new();
         for index in 0..random.within(1..=5) {
             let partition = &client.partitions[random.index(client.partitions.len())];

@@ -268,7 +268,7 @@ impl Librdkafka {
 /// records on one thread and frees them on another. With glibc's allocator the two contend for a
 /// lock. The contention grows with the broker's speed until it dominates the result.
 fn compile_allocator(sources: &Path, object: &Path) -> Result<(), Failure> {
-    let sources = sources.join("c_src/mimalloc/v3");
+    let sources = sources.join("mimalloc");
     let defines = ["-DNDEBUG", "-DMI_MALLOC_OVERRIDE", "-fno-builtin-malloc"];
     run(Command::new("cc")
         .current_dir(sources)

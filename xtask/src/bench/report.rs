@@ -236,7 +236,7 @@ impl Report {
              Only the default rows warm up Kafka's JVM; docs/performance.md has the method.\n\n\
              Each workload runs {} times on each broker, in alternating order.\n\
              Each broker uses its defaults, so Ottla syncs before it acknowledges acks=all and before a\n\
-             consumer sees a record. The client is librdkafka's `rdkafka_performance` (2.12.1). Java rows\n\
+             consumer sees a record. The client is librdkafka's `rdkafka_performance` (2.16.0). Java rows\n\
              use Kafka's own tools, and the end-to-end row uses its latency tool, which reports\n\
              percentiles in whole milliseconds. CPU and bytes written are per GB of records, summed over\n\
              all brokers. Ratios are medians over the pairs. Brokers and clients share the processors:\n\

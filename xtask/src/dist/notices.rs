@@ -15,8 +15,8 @@ use crate::process::{Failure, run};
 
 /// The versions are pinned, so that the output is reproducible.
 const TOOLS: [(&str, &str, &[&str]); 2] = [
-    ("cargo-about", "0.9.1", ABOUT_OPTIONS),
-    ("cargo-cyclonedx", "0.5.9", &[]),
+    ("cargo-about", "0.9.3", ABOUT_OPTIONS),
+    ("cargo-cyclonedx", "0.5.10", &[]),
 ];
 
 /// Without optimization, matching the licence texts takes more than ten minutes.

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use bytes::Bytes;
 use ottla_client::text::escape;
 use parquet::{
-    basic::{LogicalType, Repetition, Type as Physical},
+    basic::{DecimalType, LogicalType, Repetition, Type as Physical},
     errors::Result,
     schema::types::{Type, TypePtr},
 };
@@ -499,7 +499,7 @@ impl Node {
                 let mut leaf = Type::primitive_type_builder(name, *physical)
                     .with_repetition(optional)
                     .with_logical_type(logical.clone());
-                if let Some(LogicalType::Decimal { scale, precision }) = logical {
+                if let Some(LogicalType::Decimal(DecimalType { scale, precision })) = logical {
                     leaf = leaf.with_precision(*precision).with_scale(*scale);
                 }
                 Ok(vec![Arc::new(leaf.build()?)])

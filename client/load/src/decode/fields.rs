@@ -1,7 +1,7 @@
 //! Converts decoded columns to the schema and values of Avro output files.
 
 use apache_avro::{Decimal, types::Value};
-use parquet::basic::{LogicalType, Type as Physical};
+use parquet::basic::{DecimalType, LogicalType, TimestampType, Type as Physical};
 use serde_json::{Value as Json, json};
 
 use super::{
@@ -44,10 +44,10 @@ fn leaf_schema(leaf: &Leaf) -> Json {
         (Physical::INT32, _) => json!("int"),
         (
             Physical::INT64,
-            Some(LogicalType::Timestamp {
+            Some(LogicalType::Timestamp(TimestampType {
                 is_adjusted_to_u_t_c,
                 ..
-            }),
+            })),
         ) => match is_adjusted_to_u_t_c {
             true => annotated("long", "timestamp-micros"),
             false => annotated("long", "local-timestamp-micros"),
@@ -56,7 +56,7 @@ fn leaf_schema(leaf: &Leaf) -> Json {
         (Physical::FLOAT, _) => json!("float"),
         (Physical::DOUBLE, _) => json!("double"),
         (_, Some(LogicalType::String)) => json!("string"),
-        (_, Some(LogicalType::Decimal { scale, precision })) => {
+        (_, Some(LogicalType::Decimal(DecimalType { scale, precision }))) => {
             json!({"type": "bytes", "logicalType": "decimal", "precision": precision, "scale": scale})
         }
         _ => json!("bytes"),
@@ -111,10 +111,10 @@ fn leaf_value(leaf: &Leaf, datum: Datum) -> Option<Value> {
         }
         (
             _,
-            Some(LogicalType::Timestamp {
+            Some(LogicalType::Timestamp(TimestampType {
                 is_adjusted_to_u_t_c,
                 ..
-            }),
+            })),
             Datum::Long(value),
         ) => match is_adjusted_to_u_t_c {
             true => Value::TimestampMicros(value),
@@ -126,7 +126,7 @@ fn leaf_value(leaf: &Leaf, datum: Datum) -> Option<Value> {
         (_, Some(LogicalType::String), Datum::Bytes(text)) => {
             Value::String(String::from_utf8_lossy(&text).into_owned())
         }
-        (_, Some(LogicalType::Decimal { .. }), Datum::Bytes(number)) => {
+        (_, Some(LogicalType::Decimal(_)), Datum::Bytes(number)) => {
             Value::Decimal(Decimal::new(&number).ok()?)
         }
         (_, _, Datum::Bytes(bytes)) => Value::Bytes(bytes.into()),

@@ -1,6 +1,6 @@
 //! The type of a single column, and the values that it can hold.
 
-use parquet::basic::{LogicalType, TimeUnit, Type as Physical};
+use parquet::basic::{DecimalType, LogicalType, TimeUnit, TimestampType, Type as Physical};
 
 use super::{
     columns::{ColumnMismatch, Datum},
@@ -18,10 +18,10 @@ pub(crate) struct Leaf {
 }
 
 const fn timestamp(is_adjusted_to_u_t_c: bool) -> Option<LogicalType> {
-    Some(LogicalType::Timestamp {
+    Some(LogicalType::Timestamp(TimestampType {
         is_adjusted_to_u_t_c,
         unit: TimeUnit::MICROS,
-    })
+    }))
 }
 
 /// Every type except decimals, by its name in messages and in the catalog.
@@ -56,7 +56,7 @@ impl Leaf {
     }
 
     pub(super) fn decimal(precision: i32, scale: i32) -> Self {
-        let logical = LogicalType::Decimal { scale, precision };
+        let logical = LogicalType::Decimal(DecimalType { scale, precision });
         Self::readable(Physical::BYTE_ARRAY, Some(logical))
     }
 
@@ -64,23 +64,25 @@ impl Leaf {
     /// no decimal of more than 38 digits, so those become plain numbers or bytes.
     pub(super) fn readable(physical: Physical, logical: Option<LogicalType>) -> Self {
         let logical = logical.and_then(|logical| match logical {
-            LogicalType::Decimal { scale, .. } if scale > DIGITS_MAX => None,
-            LogicalType::Decimal { scale, precision } => Some(LogicalType::Decimal {
-                scale,
-                precision: precision.min(DIGITS_MAX),
-            }),
-            LogicalType::Time { .. } => None,
-            LogicalType::Timestamp {
+            LogicalType::Decimal(DecimalType { scale, .. }) if scale > DIGITS_MAX => None,
+            LogicalType::Decimal(DecimalType { scale, precision }) => {
+                Some(LogicalType::Decimal(DecimalType {
+                    scale,
+                    precision: precision.min(DIGITS_MAX),
+                }))
+            }
+            LogicalType::Time(_) => None,
+            LogicalType::Timestamp(TimestampType {
                 unit: TimeUnit::NANOS,
                 ..
-            } => None,
+            }) => None,
             known => Some(known),
         });
         Self::new(physical, logical)
     }
 
     pub(super) fn name(&self) -> String {
-        if let Some(LogicalType::Decimal { scale, precision }) = self.logical {
+        if let Some(LogicalType::Decimal(DecimalType { scale, precision })) = self.logical {
             return format!("decimal({precision},{scale})");
         }
         let named = NAMED.iter().find(|(_, leaf)| leaf == self);
@@ -111,9 +113,11 @@ impl Leaf {
             };
         }
         let holds = match (self.physical, &self.logical, datum) {
-            (_, Some(LogicalType::Decimal { precision, .. }), Datum::Bytes(number))
-                if !has_digits(number, *precision) =>
-            {
+            (
+                _,
+                Some(LogicalType::Decimal(DecimalType { precision, .. })),
+                Datum::Bytes(number),
+            ) if !has_digits(number, *precision) => {
                 return Err(ColumnMismatch::new("has more digits than its column"));
             }
             (Physical::BOOLEAN, _, Datum::Boolean(_))
@@ -179,15 +183,13 @@ mod tests {
     fn stored_types_that_spark_cannot_read_become_plain() {
         let (long, bytes) = (Physical::INT64, Physical::BYTE_ARRAY);
         let unit = TimeUnit::NANOS;
-        let decimal = |scale, precision| Some(LogicalType::Decimal { scale, precision });
-        let time = LogicalType::Time {
-            is_adjusted_to_u_t_c: true,
-            unit: TimeUnit::MICROS,
-        };
-        let nanos = LogicalType::Timestamp {
+        let decimal =
+            |scale, precision| Some(LogicalType::Decimal(DecimalType { scale, precision }));
+        let time = LogicalType::time(true, TimeUnit::MICROS);
+        let nanos = LogicalType::Timestamp(TimestampType {
             is_adjusted_to_u_t_c: false,
             unit,
-        };
+        });
         for (physical, logical, readable) in [
             (bytes, decimal(2, 64), decimal(2, 38)),
             (bytes, decimal(38, 38), decimal(38, 38)),

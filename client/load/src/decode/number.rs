@@ -1,7 +1,7 @@
 //! JSON numbers, and the column types that hold them without rounding.
 
 use bytes::Bytes;
-use parquet::basic::{LogicalType, Type as Physical};
+use parquet::basic::{DecimalType, LogicalType, Type as Physical};
 
 use super::{
     columns::Datum,
@@ -131,11 +131,13 @@ impl NumberType {
             (Physical::INT64, None) => Some(Self::Long),
             (Physical::DOUBLE, None) => Some(Self::Double),
             (_, Some(LogicalType::Json)) => Some(Self::Text),
-            (_, Some(LogicalType::Decimal { scale, precision })) => match (*precision, *scale) {
-                (DIGITS_MAX, 0) => Some(Self::Integer),
-                (DIGITS_MAX, DECIMAL_SCALE) => Some(Self::Decimal),
-                _ => None,
-            },
+            (_, Some(LogicalType::Decimal(DecimalType { scale, precision }))) => {
+                match (*precision, *scale) {
+                    (DIGITS_MAX, 0) => Some(Self::Integer),
+                    (DIGITS_MAX, DECIMAL_SCALE) => Some(Self::Decimal),
+                    _ => None,
+                }
+            }
             _ => None,
         }
     }

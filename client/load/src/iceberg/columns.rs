@@ -1,7 +1,10 @@
 //! Iceberg's schema types, and their equivalents of Parquet's.
 
 use parquet::{
-    basic::{ConvertedType, LogicalType, Repetition, TimeUnit, Type as Physical},
+    basic::{
+        ConvertedType, DecimalType, LogicalType, Repetition, TimeType, TimeUnit, TimestampType,
+        Type as Physical,
+    },
     schema::types::{Type as Column, TypePtr},
 };
 use serde::{Deserialize, Serialize};
@@ -174,19 +177,19 @@ fn kind(column: &Column) -> Result<Kind, String> {
 fn primitive(column: &Column, logical: Option<&LogicalType>) -> Option<String> {
     use LogicalType as L;
     let name = match (column.get_physical_type(), logical) {
-        (_, Some(L::Decimal { scale, precision })) => {
+        (_, Some(L::Decimal(DecimalType { scale, precision }))) => {
             return Some(format!("decimal({precision}, {scale})"));
         }
         (_, Some(L::Date)) => "date",
         (_, Some(L::Uuid)) => "uuid",
-        (_, Some(L::Time { unit, .. })) if *unit == TimeUnit::MICROS => "time",
+        (_, Some(L::Time(TimeType { unit, .. }))) if *unit == TimeUnit::MICROS => "time",
         // Readers interpret a file's timestamp bounds as microseconds.
         (
             _,
-            Some(L::Timestamp {
+            Some(L::Timestamp(TimestampType {
                 is_adjusted_to_u_t_c,
                 unit: TimeUnit::MICROS,
-            }),
+            })),
         ) => match is_adjusted_to_u_t_c {
             true => "timestamptz",
             false => "timestamp",

@@ -160,8 +160,8 @@ impl Elector<'_> {
                 was_complete: is_last_leader || complete.is_some_and(|it| it.contains(&id)),
                 is_last_leader,
                 last_isr_epoch: history.departure(id).unwrap_or(partition.leader_epoch),
-                in_isr_after: Some(history.expansion_epoch)
-                    .filter(|_| partition.is_in_sync(id) || history.departure(id).is_some()),
+                in_isr_after: (partition.is_in_sync(id) || history.departure(id).is_some())
+                    .then_some(history.expansion_epoch),
                 is_electable: is_up(id) && !is_lost,
             }
         };

@@ -126,7 +126,7 @@ impl Cluster {
                     .rejoin_epoch
                     .is_some_and(|it| logs[id].last_epoch() >= Some(it)),
             last_isr_epoch: self.left[id].filter(|_| memory > 0).unwrap_or(self.epoch),
-            in_isr_after: Some(self.expansion_epoch).filter(|_| memory > 0),
+            in_isr_after: (memory > 0).then_some(self.expansion_epoch),
             is_electable: true,
         });
         choose(&candidates, min_isr, None).map(|id| id as usize)

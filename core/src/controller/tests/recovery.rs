@@ -229,7 +229,7 @@ fn recording_has_the_isr_history_before_and_after_an_uncommitted_change() {
             .writer
             .append(records, None, out, |_, _, _| ())
             .unwrap();
-        let bytes = postcard::to_extend(&(&*original, original.trailer()), Vec::new()).unwrap();
+        let bytes = postcard::to_vec(&(&*original, original.trailer())).unwrap();
         let (mut restored, trailer): (Controller, _) = postcard::from_bytes(&bytes).unwrap();
         restored.restore_trailer(trailer);
         assert_eq!(

@@ -254,7 +254,7 @@ impl SecuritySettings {
         };
         let short = match value.strip_prefix("org.apache.kafka.common.security.") {
             Some(class) => class.rsplit('.').next(),
-            None => Some(value).filter(|_| !name.ends_with(".class")),
+            None => (!name.ends_with(".class")).then_some(value),
         };
         (self.is_secured() || self.authorizer.is_some())
             && !value.is_empty()

@@ -127,9 +127,9 @@ impl Reserves {
     /// startup to finish.
     pub(super) async fn maintain<I: Io>(&self, io: &I) {
         io.sleep(RESERVE_DELAY).await;
-        for round in 0_u32.. {
+        for round in (0..RESERVE_RETRY_INTERVALS).cycle() {
             for reserve in &self.all {
-                if round.is_multiple_of(RESERVE_RETRY_INTERVALS) || !reserve.free_space_is_wrong() {
+                if round == 0 || !reserve.free_space_is_wrong() {
                     reserve.create(io).await;
                 }
             }

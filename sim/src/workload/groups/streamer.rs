@@ -93,7 +93,7 @@ struct Thread {
 
 impl Thread {
     async fn run(mut self) {
-        for session in 0.. {
+        for session in 0..=u32::MAX {
             let (io, (node, thread)) = (self.own.client.io.clone(), self.own.holder.clone());
             let id = format!("{node}-{}-{thread}-{session}", self.own.client.number).into();
             let until = io

@@ -50,7 +50,7 @@ pub(crate) async fn run(
         name: Str::default(),
     };
     let rounds = async {
-        for round in 0_u32.. {
+        for round in 0..=u32::MAX {
             own.name = format!("provisioned-{}-{round}", own.client.number).into();
             if let Some(replicas) = automatic_replicas.filter(|_| round % 2 == 0) {
                 own.request_missing_topic(replicas).await;

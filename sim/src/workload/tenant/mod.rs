@@ -122,7 +122,7 @@ pub(crate) async fn run(
         hash: PasswordHash::default(),
     };
     let users = async {
-        for number in 0_u32.. {
+        for number in 0..=u32::MAX {
             tenant.user = format!("tenant{}-{number}", tenant.plan.number);
             tenant.model.acls.clear();
             if tenant.exercise_user().await.is_err() {

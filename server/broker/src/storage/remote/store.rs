@@ -362,7 +362,7 @@ impl Slots {
             released.as_mut().enable();
             if self
                 .used
-                .fetch_update(Ordering::AcqRel, Ordering::Acquire, take)
+                .try_update(Ordering::AcqRel, Ordering::Acquire, take)
                 .is_ok()
             {
                 return Slot(self);
