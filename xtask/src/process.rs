@@ -119,8 +119,10 @@ pub(crate) fn library_flags(messages: &str, extension: &str) -> Vec<String> {
     artifacts.sort_by_key(|artifact| artifact["package_id"].to_string());
     let (mut dirs, mut libraries) = (BTreeSet::new(), BTreeMap::new());
     for artifact in &artifacts {
+        // Cargo gives each library its own directory.
+        let files = artifact["filenames"].as_array().into_iter().flatten();
+        dirs.extend(files.filter_map(|file| Path::new(file.as_str()?).parent()));
         let file = artifact["filenames"][0].as_str().unwrap_or_default();
-        dirs.extend(Path::new(file).parent().filter(|dir| dir.ends_with("deps")));
         if file.ends_with(extension) {
             libraries.insert(package_of(artifact).replace('-', "_"), file);
         }
