@@ -20,7 +20,7 @@ pub enum VarintError {
 }
 
 /// Reads an unsigned varint from the start of `bytes`. Returns its value and its encoded length.
-#[inline]
+#[inline(always)]
 pub fn read_u32(bytes: &[u8]) -> Result<(u32, usize), VarintError> {
     match read_short(bytes) {
         Some(read) => Ok(read),
@@ -32,7 +32,7 @@ pub fn read_u32(bytes: &[u8]) -> Result<(u32, usize), VarintError> {
 }
 
 /// Reads a zigzag varint of 32 bits.
-#[inline]
+#[inline(always)]
 pub fn read_i32(bytes: &[u8]) -> Result<(i32, usize), VarintError> {
     let (value, len) = read_u32(bytes)?;
     Ok(((value >> 1) as i32 ^ -((value & 1) as i32), len))

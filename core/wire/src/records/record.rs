@@ -392,12 +392,10 @@ impl<'a> Cursor<'a> {
         Ok(bytes)
     }
 
-    fn number<T>(
-        &mut self,
-        read: impl Fn(&[u8]) -> Result<(T, usize), VarintError>,
-    ) -> Result<T, RecordError> {
-        let rest = self.rest();
-        match read(rest) {
+    /// Moves past a varint that was read at the cursor.
+    #[inline(always)]
+    fn number<T>(&mut self, read: Result<(T, usize), VarintError>) -> Result<T, RecordError> {
+        match read {
             Ok((value, len)) => {
                 self.at += len;
                 Ok(value)
@@ -419,13 +417,13 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn varint(&mut self) -> Result<i32, RecordError> {
-        self.number(varint::read_i32)
+        self.number(varint::read_i32(self.rest()))
     }
 
     fn varlong(&mut self) -> Result<i64, RecordError> {
-        self.number(varint::read_i64)
+        self.number(varint::read_i64(self.rest()))
     }
 
     /// Reads a non-negative length, and checks it against the remaining bytes.
@@ -445,6 +443,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads a length-prefixed byte field. As in Kafka, any negative length means null.
+    #[inline(always)]
     fn nullable(&mut self) -> Result<Option<&'a [u8]>, RecordError> {
         match usize::try_from(self.varint()?) {
             Ok(length) => self.take(length).map(Some),
@@ -461,6 +460,7 @@ impl<'a> Cursor<'a> {
         })
     }
 
+    #[inline(always)]
     fn headers(&mut self) -> Result<Headers<'a>, RecordError> {
         let position = self.at;
         let length = self.varint()?;
