@@ -49,6 +49,8 @@ pub(crate) struct Batch {
     pub(crate) in_flight: bool,
     /// An earlier attempt may have been written.
     pub(crate) ambiguous: bool,
+    /// A later batch has been acknowledged, or has failed and may be written.
+    pub(crate) is_overtaken: bool,
     /// The failure was already reported to the application. The batch remains only to determine
     /// whether its sequence was written.
     pub(crate) expired: bool,
@@ -80,6 +82,7 @@ impl Batch {
             sequence: None,
             in_flight: false,
             ambiguous: false,
+            is_overtaken: false,
             expired: false,
             last_failure: None,
         }
@@ -144,6 +147,7 @@ impl Batch {
     fn part(&self, at: i32) -> Self {
         Self {
             attempts: self.attempts,
+            is_overtaken: self.is_overtaken,
             sequence: self.sequence.map(|sequence| Sequence {
                 base: increment_sequence(sequence.base, at),
                 ..sequence

@@ -10,21 +10,24 @@
 //!   idle period, a topic recreation or a leader change, when the broker may have no producer
 //!   state. A replica has none if it was copied after the producer's records were deleted.
 //! * A retry must be the oldest unacknowledged batch, and is sent alone.
-//! * A failed batch leaves a *gap*, and no new sequences are assigned until the gap is closed. If
-//!   the batch was definitely not written, no later batch was either, and the remaining batches are
-//!   resequenced under a bumped epoch.
-//! * If the failed batch may have been written, the next ambiguous batch is retried with its old
-//!   sequence. Success proves that the gap was written. `OUT_OF_ORDER_SEQUENCE_NUMBER` proves only
-//!   that it is not written yet: timed-out requests may still arrive, starting with the gap's. That
-//!   batch therefore fails too, and the unambiguous batches are resequenced. No record is ever
-//!   written twice.
+//! * A failed batch leaves a *gap*, and no new sequences are assigned until the gap is closed. The
+//!   remaining batches are resequenced under a bumped epoch, but only when none of them may have
+//!   been written. Each ambiguous one is first retried with its old sequence, and success closes
+//!   the gap.
+//! * If the failed batch may have been written, `OUT_OF_ORDER_SEQUENCE_NUMBER` for such a retry
+//!   proves only that it is not written yet: timed-out requests may still arrive, starting with the
+//!   gap's. That batch therefore fails too. No record is ever written twice.
+//! * A broker can also lose the state unnoticed, and then accept a batch before its predecessor.
+//!   A batch is therefore *overtaken* when a later one is acknowledged or fails as possibly
+//!   written. It is then never resequenced: it succeeds with its sequence, or fails.
 //!
 //! | event | action |
 //! | --- | --- |
 //! | acknowledged, or a duplicate | complete; close older gaps |
 //! | retriable error | keep its position; retry after the back-off |
 //! | out of order after a gap, with an ambiguous earlier attempt | fail as possibly written; gap |
-//! | out of order, oldest batch | not written: resequence all batches |
+//! | out of order, overtaken | fail |
+//! | out of order, oldest batch | not written: retry the ambiguous batches, then resequence all |
 //! | out of order, not the oldest | keep its position |
 //! | too large, with several records | replace it with its two halves |
 //! | non-retriable error | fail; gap |
@@ -224,8 +227,12 @@ impl PartitionQueue {
         if !queue_config.idempotent {
             return Next::Send(at);
         }
-        if (self.state_lost || !self.gaps.is_empty()) && in_flight == 0 && !self.close_gap(shared) {
-            return Next::NeedsIdentity;
+        if in_flight == 0 && self.is_blocked() {
+            let keeps_sequence = |b: &Batch| b.ambiguous || b.is_overtaken;
+            if let Some(at) = self.batches.iter().position(keeps_sequence) {
+                return Next::Send(at);
+            }
+            self.resequence(shared);
         }
         if self.batches[at].sequence.is_some() {
             // Retry alone. The outcome of a later in-flight batch is unknown, and once this one is
@@ -263,32 +270,17 @@ impl PartitionQueue {
         }
     }
 
-    /// Resolves gaps while nothing is in flight. Returns `false` if a new producer ID is needed.
-    fn close_gap(&mut self, shared: &mut SharedIdentity) -> bool {
-        let head = self.batches.front().filter(|b| b.sequence.is_some());
-        if let Some(head) = head
-            && !self.state_lost
-        {
-            let before = self.gaps.range(..head.number);
-            let (mut seen, mut certain) = (false, false);
-            for (_, not_written) in before {
-                seen = true;
-                certain |= *not_written;
-            }
-            if !seen || (!certain && head.ambiguous) {
-                // Retry the head first, with its old sequence.
-                return true;
-            }
-        }
-        self.resequence(shared);
-        self.identity.is_some()
+    /// Whether a gap or lost producer state keeps the oldest batch from its turn.
+    fn is_blocked(&self) -> bool {
+        let first_gap = self.gaps.keys().next();
+        let precedes = |gap: &u64| self.batches.front().is_none_or(|head| *gap < head.number);
+        self.state_lost || first_gap.is_some_and(precedes)
     }
 
     /// Bumps the epoch and restarts the remaining batches at sequence 0.
     fn resequence(&mut self, shared: &mut SharedIdentity) {
         for batch in &mut self.batches {
             batch.sequence = None;
-            batch.ambiguous = false;
         }
         self.gaps.clear();
         self.state_lost = false;
@@ -352,6 +344,8 @@ impl PartitionQueue {
         match outcome {
             Outcome::Acked(acked) => {
                 self.gaps = self.gaps.split_off(&number);
+                self.state_lost = false;
+                self.overtake(at);
                 let batch = self.batches.remove(at)?;
                 // The identity cannot have changed: it changes only when nothing is in flight.
                 self.acked_at = Some(now);
@@ -392,7 +386,7 @@ impl PartitionQueue {
                     | ErrorCode::InvalidProducerEpoch
             );
         if out_of_order {
-            if self.may_still_arrive(at) {
+            if self.batches[at].is_overtaken || self.may_still_arrive(at) {
                 return self.fail(at, reason);
             }
             self.batches[at].ambiguous = false;
@@ -400,7 +394,7 @@ impl PartitionQueue {
                 // No back-off is needed: the batch waits for its predecessors anyway.
                 return self.schedule_retry(at, reason, now, |_| Duration::ZERO);
             }
-            // The broker lost the producer state. This batch and all later ones are unwritten.
+            // The broker has lost the producer state, or has a later batch.
             self.state_lost = true;
             return self.schedule_retry(at, reason, now, wait);
         }
@@ -463,9 +457,18 @@ impl PartitionQueue {
         None
     }
 
+    fn overtake(&mut self, at: usize) {
+        for earlier in self.batches.range_mut(..at) {
+            earlier.is_overtaken = true;
+        }
+    }
+
     fn fail(&mut self, at: usize, reason: SendFailure) -> Option<Batch> {
         let batch = self.batches.remove(at)?;
-        if batch.sequence.is_some() {
+        if batch.ambiguous {
+            self.overtake(at);
+        }
+        if batch.sequence.is_some() && !batch.is_overtaken {
             self.gaps.insert(batch.number, !batch.ambiguous);
         }
         batch.completion.complete(Err(SendError {

@@ -118,6 +118,10 @@ enum Step {
     ExpireProducers {
         partition: u8,
     },
+    /// The leader loses its producer state, and the client does not notice.
+    ForgetProducers {
+        partition: u8,
+    },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -304,6 +308,31 @@ impl World {
         }
     }
 
+    /// Removes the leader's producer state, but only between the requests for that partition.
+    fn forget_producers(&mut self, of: u8) {
+        let has_batch = |it: &Request| {
+            let mut batches = it.drained_batches.iter();
+            batches.any(|it| it.partition == partition(of))
+        };
+        let is_open =
+            |it: &mut Delivery| *it.partition() == partition(of) && it.now_or_never().is_none();
+        if !self.wire.iter().chain(&self.delayed).any(has_batch)
+            && !self.records.iter_mut().any(is_open)
+        {
+            let leader = self.leaders.get_mut(&partition(of)).unwrap();
+            leader.producers.clear();
+        }
+    }
+
+    /// Sends a batch to the first partition, if it may go.
+    fn send(&mut self) {
+        self.append(0);
+        self.now = self.now.after(Duration::from_secs(1));
+        // The first drain only requests a producer ID.
+        self.work();
+        self.work();
+    }
+
     fn step(&mut self, step: Step) {
         match step {
             Step::Append { partition } => self.append(partition),
@@ -317,6 +346,7 @@ impl World {
             Step::Writes { which } => self.write(which),
             Step::DelayedRequestArrives { which } => self.deliver_delayed(which),
             Step::ExpireProducers { partition } => self.expire_producers(partition),
+            Step::ForgetProducers { partition } => self.forget_producers(partition),
         }
     }
 
@@ -445,6 +475,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => (0..8u8).prop_map(|which| Step::Writes { which }),
         1 => any::<u8>().prop_map(|which| Step::DelayedRequestArrives { which }),
         1 => (0..2u8).prop_map(|partition| Step::ExpireProducers { partition }),
+        2 => (0..2u8).prop_map(|partition| Step::ForgetProducers { partition }),
     ];
     prop::collection::vec(step, 1..200)
 }
@@ -503,20 +534,13 @@ fn out_of_order_batch_after_a_gap_fails_while_timed_out_requests_may_arrive() {
 #[test]
 fn retry_after_a_slow_response_stays_in_the_deduplication_window() {
     let mut world = World::new(false);
-    let send = |world: &mut World| {
-        world.append(0);
-        world.now = world.now.after(Duration::from_secs(1));
-        // The first drain only requests a producer ID.
-        world.work();
-        world.work();
-    };
-    send(&mut world);
+    world.send();
     world.arrive(0, RequestResult::Responded);
-    send(&mut world);
+    world.send();
     world.write(0);
     // The new leader responds immediately.
     for _ in 0..8 {
-        send(&mut world);
+        world.send();
         if world.wire.len() > 1 {
             world.arrive(1, RequestResult::Responded);
         }
@@ -530,16 +554,9 @@ fn retry_after_a_slow_response_stays_in_the_deduplication_window() {
 fn first_batch_after_idling_or_topic_recreation_is_not_overtaken() {
     for recreated in [false, true] {
         let mut world = World::new(false);
-        let send = |world: &mut World| {
-            world.append(0);
-            world.now = world.now.after(Duration::from_secs(1));
-            // The first drain only requests a producer ID.
-            world.work();
-            world.work();
-        };
         let id = |id| move |_: &str| ottla_wire::Uuid::from_parts(0, id);
         world.accumulator.set_topic_ids(id(1));
-        send(&mut world);
+        world.send();
         world.accumulator.set_topic_ids(id(1));
         world.arrive(0, RequestResult::Responded);
         if recreated {
@@ -549,13 +566,14 @@ fn first_batch_after_idling_or_topic_recreation_is_not_overtaken() {
         }
         let leader = world.leaders.get_mut(&partition(0)).unwrap();
         leader.producers.clear();
-        send(&mut world);
-        send(&mut world);
+        world.send();
+        world.send();
         // The first batch goes to the old leader, and the second would reach the new one.
         world.arrive(0, RequestResult::RetriableError);
         world.arrive(0, RequestResult::Responded);
         world.finish();
         world.check();
+        assert!(world.results().iter().all(|(_, result)| result.is_ok()));
     }
 }
 
@@ -563,31 +581,68 @@ fn first_batch_after_idling_or_topic_recreation_is_not_overtaken() {
 fn batch_for_a_new_leader_without_producer_state_overtakes_none() {
     for old_result in [RequestResult::RetriableError, RequestResult::Responded] {
         let mut world = World::new(false);
-        let send = |world: &mut World| {
-            world.append(0);
-            world.now = world.now.after(Duration::from_secs(1));
-            // The first drain only requests a producer ID.
-            world.work();
-            world.work();
-        };
-        send(&mut world);
+        world.send();
         world.arrive(0, RequestResult::Responded);
-        send(&mut world);
+        world.send();
         world.elections += 1;
-        send(&mut world);
-        send(&mut world);
+        world.send();
+        world.send();
         assert_eq!(world.wire.len(), 1, "the old leader has not responded");
         world.arrive(0, old_result);
         let leader = world.leaders.get_mut(&partition(0)).unwrap();
         leader.producers.clear();
-        send(&mut world);
-        send(&mut world);
+        world.send();
+        world.send();
         assert_eq!(world.wire.len(), 1, "the new leader has not responded");
         world.arrive(0, RequestResult::Responded);
-        send(&mut world);
-        send(&mut world);
+        world.send();
+        world.send();
         assert!(world.wire.len() > 1, "the pipeline stays closed");
         world.finish();
         world.check();
+    }
+}
+
+#[test]
+fn leader_that_lost_its_state_unnoticed_gets_no_batch_twice_or_out_of_order() {
+    use RequestResult::*;
+    let all = [
+        Responded,
+        NotSent,
+        RequestLost,
+        ResponseLost,
+        TimedOut,
+        RetriableError,
+        ErrorAfterAppend,
+        FatalError,
+        TooLarge,
+        UndecodableResponse,
+    ];
+    for number in 0..all.len().pow(3) {
+        for order in [
+            [0, 0, 0],
+            [0, 1, 0],
+            [1, 0, 0],
+            [1, 1, 0],
+            [2, 0, 0],
+            [2, 1, 0],
+        ] {
+            let mut world = World::new(false);
+            world.send();
+            world.arrive(0, Responded);
+            world.forget_producers(0);
+            assert!(world.leaders[&partition(0)].producers.is_empty());
+            for _ in 0..3 {
+                world.send();
+            }
+            assert_eq!(world.wire.len(), 3);
+            for (which, digit) in order.into_iter().zip(0..) {
+                world.arrive(which, all[number / all.len().pow(digit) % all.len()]);
+            }
+            world.append(0);
+            world.finish();
+            world.check();
+            assert!(world.results()[4].1.is_ok(), "the producer goes on");
+        }
     }
 }
