@@ -12,8 +12,8 @@
 //!   positions from the time of the damage. The harness still requires a write to each of the
 //!   others, and that the consumers read them to the end.
 //! * A report for a partition of the offsets topic also ends the checks of groups.
-//! * Damage to any other file can affect every partition. A report without a partition, or for
-//!   the metadata log, then exempts all.
+//! * Damage to any other file can affect every partition. A truncation then exempts the records
+//!   from its offset on, and a report without a partition exempts all.
 //! * A corrupt record (bytes that no producer wrote, under a valid checksum) is never exempt.
 //!   Neither are the other invariants in `NEVER_EXEMPT`, since record loss cannot explain their
 //!   violation.
@@ -56,26 +56,24 @@ type Scopes<'a> = BTreeMap<&'a TopicPartition, (usize, i64)>;
 
 /// The injected damage that the broker has reported. `None` if that may be anywhere.
 fn reported<'a>(work: &[&'a WorkloadEvent]) -> Option<Scopes<'a>> {
-    let (mut damaged, mut reported, mut unlocated) = (Scopes::new(), Vec::new(), 0);
+    let (mut damaged, mut reported, mut unlocated) = (Scopes::new(), Vec::new(), Vec::new());
     for (index, event) in work.iter().enumerate() {
-        let mut widen = |partition, offset: i64| {
-            let scope = damaged.entry(partition).or_insert((index, offset));
-            scope.1 = scope.1.min(offset);
+        let mut widen = |partition, since: usize, offset: i64| {
+            let scope = damaged.entry(partition).or_insert((since, offset));
+            *scope = (scope.0.min(since), scope.1.min(offset));
         };
         match event {
-            WorkloadEvent::Damaged { .. } => unlocated += 1,
+            WorkloadEvent::Damaged { .. } => unlocated.push(index),
             WorkloadEvent::DamageLocated { partition, offset } => {
-                widen(partition, *offset);
-                unlocated -= 1;
+                widen(partition, index, *offset);
+                unlocated.pop();
             }
+            // The ground truth reports the cuts that damage to the metadata can explain.
             WorkloadEvent::ReplicaCut { partition, .. }
-                if unlocated > 0 && partition.to_string() == METADATA_PARTITION_DIR =>
-            {
-                return None;
-            }
+                if partition.to_string() == METADATA_PARTITION_DIR => {}
             WorkloadEvent::DamageTold {
                 partition: None, ..
-            } if unlocated > 0 => return None,
+            } if !unlocated.is_empty() => return None,
             WorkloadEvent::DamageTold {
                 partition: None, ..
             } => reported.extend(damaged.keys().copied()),
@@ -84,8 +82,12 @@ fn reported<'a>(work: &[&'a WorkloadEvent]) -> Option<Scopes<'a>> {
                 ..
             }
             | WorkloadEvent::ReplicaCut { partition, .. } => {
-                if unlocated > 0 {
-                    damaged.insert(partition, (0, 0));
+                if let Some(since) = unlocated.first() {
+                    let offset = match event {
+                        WorkloadEvent::ReplicaCut { offset, .. } => *offset,
+                        _ => 0,
+                    };
+                    widen(partition, *since, offset);
                 }
                 reported.extend(damaged.contains_key(partition).then_some(partition));
             }
@@ -179,14 +181,10 @@ mod tests {
             topic: "__cluster_metadata".into(),
             partition: 0,
         };
-        assert!(
-            lost(vec![WorkloadEvent::ReplicaCut {
-                partition,
-                offset: 0
-            }])
-            .is_empty()
-        );
+        let cut_at = |partition, offset| WorkloadEvent::ReplicaCut { partition, offset };
         for events in [
+            vec![cut_at(partition, 0)],
+            vec![cut_at(topic_partition(0), 1)],
             vec![cut(1), WorkloadEvent::LogCut],
             vec![located(0, 1), cut(0)],
             vec![located(1, 0), cut(0), reported(None)],

@@ -179,6 +179,17 @@ impl GroundTruth {
         );
     }
 
+    /// Records a truncation by recovery. That of a damaged metadata log can lose any partition.
+    pub(super) fn note_cut(&self, node: NodeId, partition: TopicPartition, offset: i64) {
+        let recorder = &self.cluster.recorder;
+        let is_metadata = partition.to_string() == METADATA_PARTITION_DIR;
+        recorder.work(node, WorkloadEvent::ReplicaCut { partition, offset });
+        if is_metadata && self.cluster.losses.is_damaged {
+            let (partition, how) = (None, "the metadata log is truncated".to_owned());
+            recorder.work(node, WorkloadEvent::DamageTold { partition, how });
+        }
+    }
+
     /// If a partition's change is a permitted unclean election, gives up the records that the new
     /// leader lacks.
     pub(super) fn note_election(

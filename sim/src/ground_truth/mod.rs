@@ -531,9 +531,7 @@ impl GroundTruth {
             self.note_damage(path, *offset);
         }
         for (partition, offset) in changes.cuts.drain(..) {
-            self.cluster
-                .recorder
-                .work(node, WorkloadEvent::ReplicaCut { partition, offset });
+            self.note_cut(node, partition, offset);
         }
         for (node, dir) in &changes.disks {
             if let Some(id) = self.cluster.id_of(*node) {
