@@ -92,23 +92,30 @@ impl Harness {
             .violation(NodeId::WORLD, "stuck_operation", detail);
     }
 
-    /// Waits until the owner of each partition has committed the record at this offset.
+    /// Waits until the owner of each partition has committed the record at this offset. If retention
+    /// deletes the record first, another one takes its place.
     pub(super) async fn wait_for_commits(&self, written: &[(TopicPartition, i64)]) {
         let (io, clock) = (self.checker_node().start(), self.world().clock());
         let mut raw = RawClient::new(io.clone(), self.bootstrap());
-        let Some(admin) = consumer::admin(io, &self.bootstrap()) else {
+        let Some(admin) = consumer::admin(io.clone(), &self.bootstrap()) else {
             return;
         };
+        let (recorder, bootstrap) = (self.world().recorder(), self.bootstrap());
+        let mut number = LAST_PRODUCER;
         for (partition, offset) in written {
             let commits = async {
+                let mut newest = *offset;
                 while !consumer::committed(&admin, MEMBERS, partition)
                     .await
                     .is_ok_and(|it| it > *offset)
-                    && !raw
-                        .list_offset(partition, EARLIEST)
-                        .await
-                        .is_ok_and(|it| it.0 > *offset)
                 {
+                    let start = raw.list_offset(partition, EARLIEST).await;
+                    if start.is_ok_and(|it| it.0 > newest) {
+                        number += 1;
+                        let to = std::slice::from_ref(partition);
+                        let sent = producer::write_one_each(&io, recorder, &bootstrap, number, to);
+                        newest = sent.await.into_iter().flatten().fold(newest, i64::max);
+                    }
                     clock.sleep(Duration::from_millis(100)).await;
                 }
             };

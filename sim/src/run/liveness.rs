@@ -4,7 +4,7 @@
 //! change. If the scenario sets `metadata_lag_max`, every node must also keep up with the metadata
 //! log despite faults.
 
-use std::time::Duration;
+use std::{fmt::Display, time::Duration};
 
 use futures_util::future::join;
 use ottla_client::admin::{ConfigAlteration, ConfigResource};
@@ -78,7 +78,11 @@ impl Harness {
         let clock = self.world().clock();
         let partition = self.any_partition("a reader waits");
         let mut raw = RawClient::new(io.clone(), self.bootstrap());
-        let Ok((end, _)) = raw.list_offset(&partition, LATEST).await else {
+        let lookup = async || raw.list_offset(&partition, LATEST).await;
+        let Some((end, _)) = self
+            .retry(&format!("a lookup in {partition}"), lookup)
+            .await
+        else {
             return;
         };
         let writing = async {
@@ -121,11 +125,8 @@ impl Harness {
             "message.timestamp.type",
             "LogAppendTime",
         )];
-        if admin
-            .alter_configs(&topic, &alterations, false)
-            .await
-            .is_err()
-        {
+        let change = async || admin.alter_configs(&topic, &alterations, false).await;
+        if self.retry("a configuration change", change).await.is_none() {
             return;
         }
         let recorder = self.world().recorder().clone();
@@ -141,6 +142,26 @@ impl Harness {
         self.report_violation(format!(
             "{partition} has not applied a configuration change after {CONFIG_CHANGE_TIMEOUT:?}"
         ));
+    }
+
+    /// Repeats a request that a probe needs. Reports a violation unless it succeeds in time.
+    async fn retry<T, E: Display>(
+        &self,
+        what: &str,
+        mut request: impl AsyncFnMut() -> Result<T, E>,
+    ) -> Option<T> {
+        let clock = self.world().clock();
+        let deadline = clock.now() + self.scenario().expect.within.0.as_nanos() as u64;
+        loop {
+            match request().await {
+                Ok(response) => return Some(response),
+                Err(_) if clock.now() < deadline => clock.sleep(Duration::from_millis(200)).await,
+                Err(error) => {
+                    self.report_violation(format!("{what} fails after the faults: {error}"));
+                    return None;
+                }
+            }
+        }
     }
 
     fn report_violation(&self, text: String) {
