@@ -221,7 +221,10 @@ impl Membership {
                 break;
             }
             polls_left = polls_left.saturating_sub(1);
-            let timeout = Duration::from_millis(random.pick(&[10, 50, 200]));
+            // Without faults, frequent polls find nothing new.
+            let is_calm = is_stabilizing && crate::ground_truth::is_calm();
+            let timeouts: &[u64] = if is_calm { &[500] } else { &[10, 50, 200] };
+            let timeout = Duration::from_millis(random.pick(timeouts));
             match self.consumer.poll(timeout).await {
                 Ok(records) => self.record_consumed(&records),
                 Err(error) => {
@@ -239,7 +242,7 @@ impl Membership {
             if random.chance(1, 20) {
                 self.resend_old_commit().await;
             }
-            if random.chance(1, 3) && !self.commit().await && is_stabilizing {
+            if (is_calm || random.chance(1, 3)) && !self.commit().await && is_stabilizing {
                 // No further records may come, so repeat the commit.
                 lock(&self.events.state)
                     .positions
