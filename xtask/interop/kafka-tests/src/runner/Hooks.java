@@ -1,9 +1,11 @@
 package ottla.suite;
 
+import java.lang.reflect.Field;
 import java.lang.reflect.Method;
 import java.net.InetSocketAddress;
 import java.util.Arrays;
 import java.util.Properties;
+import org.apache.kafka.common.test.ClusterInstance;
 import org.apache.kafka.server.ServerSocketFactory;
 import org.junit.jupiter.api.extension.BeforeEachCallback;
 import org.junit.jupiter.api.extension.ConditionEvaluationResult;
@@ -70,10 +72,20 @@ public final class Hooks implements BeforeEachCallback, ExecutionCondition, Invo
     public void interceptTestMethod(Invocation<Void> body, ReflectiveInvocationContext<Method> call, ExtensionContext context)
         throws Throwable {
         try {
+            if (call.getExecutable().getName().equals("testAsyncConsumerCloseLeavesGroupOnInterrupt")) {
+                createTopic(context.getRequiredTestInstance());
+            }
             body.proceed();
         } finally {
             Current.test().isOver = true;
         }
+    }
+
+    /** The test needs a partition in its first assignment, but its join races with the topic's creation, on Kafka too. */
+    private static void createTopic(Object test) throws Exception {
+        Field cluster = test.getClass().getDeclaredField("cluster");
+        cluster.setAccessible(true);
+        ((ClusterInstance) cluster.get(test)).createTopic("topic", 1, (short) 1);
     }
 
     @Override
