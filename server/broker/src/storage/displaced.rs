@@ -33,6 +33,7 @@ pub(super) struct Displaced {
     pub(super) holds: BTreeMap<TopicPartition, u64>,
     /// The contents of `ottla-topics`. Empty if they are unknown.
     written: Bytes,
+    is_absent: bool,
 }
 
 impl<I: Io> Directory<I> {
@@ -46,7 +47,7 @@ impl<I: Io> Directory<I> {
         let path = self.path.join(TOPIC_IDS_FILE);
         let file = match io.disk().read(&path).await {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                self.displaced().written = topic_ids::format(&TopicIds::new());
+                self.displaced().is_absent = true;
                 return Ok(None);
             }
             read => read.map_err(|source| OpenError::Io { path, source })?,
@@ -73,8 +74,14 @@ impl<I: Io> Directory<I> {
                     ids.insert((name.topic.to_string(), name.partition), id);
                 }
             }
+            // Without the file, the entry of an interrupted creation would pass for one of Kafka's.
+            let has_entries = hosted.iter().any(|it| *it.name.topic != *METADATA_TOPIC);
+            if self.displaced().is_absent && ids.is_empty() && !has_entries {
+                return Ok(());
+            }
             topic_ids::format(&ids)
         };
+        self.displaced().is_absent = false;
         let written = std::mem::take(&mut self.displaced().written);
         if written != file {
             let path = self.path.join(TOPIC_IDS_FILE);

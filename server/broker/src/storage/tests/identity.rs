@@ -96,6 +96,21 @@ fn stray_directory_of_an_interrupted_recovery_does_not_keep_a_new_replica_offlin
 }
 
 #[test]
+fn interrupted_creation_of_the_only_replica_completes_after_further_crashes() {
+    run(|io, dir| async move {
+        for _ in 0..3 {
+            let storage = Storage::open(io.clone(), settings(&dir)).await.unwrap();
+            storage.shutdown().await;
+            let (disk, marker) = (io.disk(), dir.join("data/.kafka_cleanshutdown"));
+            disk.remove_file(&marker).await.unwrap();
+            let created = disk.create_dir_all(&dir.join("data/orders-0")).await;
+            created.unwrap();
+        }
+        assert_eq!(lead(&io, settings(&dir)).await, Some(Vec::new()));
+    });
+}
+
+#[test]
 fn shorter_copy_in_another_log_directory_does_not_lead() {
     for has_ids in [true, false] {
         run(move |io, dir| async move {
