@@ -61,7 +61,7 @@ pub(crate) use self::{metadata_changes::Progress, mistakes::MetadataHolders};
 use crate::{
     clock::SimClock,
     comparisons,
-    event::{NodeId, Recorder, WorkloadEvent},
+    event::{NodeId, Recorder},
     io::SimIo,
     probes::{self, Changes, Exchange, Observer},
     scenario::Scenario,

@@ -92,8 +92,8 @@ impl Harness {
             .violation(NodeId::WORLD, "stuck_operation", detail);
     }
 
-    /// Waits until the owner of each partition has committed the record at this offset. If retention
-    /// deletes the record first, another one takes its place.
+    /// Waits until the owner of each partition has committed the record at this offset. If
+    /// retention deletes the record first, another one takes its place.
     pub(super) async fn wait_for_commits(&self, written: &[(TopicPartition, i64)]) {
         let (io, clock) = (self.checker_node().start(), self.world().clock());
         let mut raw = RawClient::new(io.clone(), self.bootstrap());
