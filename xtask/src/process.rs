@@ -136,12 +136,48 @@ pub(crate) fn library_flags(messages: &str, extension: &str) -> Vec<String> {
     dirs.chain(libraries).collect()
 }
 
+/// The directory in which dpkg journals its changes until it has finished them.
+const DPKG_JOURNAL: &str = "/var/lib/dpkg/updates";
+
+/// Whether dpkg's journal has entries. Their names are numbers, unlike its temporary file's.
+fn has_dpkg_entries(journal: &Path) -> bool {
+    let mut files = journal.read_dir().into_iter().flatten().flatten();
+    files.any(|it| it.file_name().to_string_lossy().parse::<u32>().is_ok())
+}
+
 /// Installs system packages. `args` holds any `apt-get install` options, then the package names.
 pub(crate) fn apt_get(args: &[&str]) -> Result<(), Failure> {
-    run(Command::new("apt-get").args(["update", "-q"]))?;
-    // Some packages prompt for configuration.
-    run(Command::new("apt-get")
-        .env("DEBIAN_FRONTEND", "noninteractive")
-        .args(["install", "-y", "-q"])
-        .args(args))
+    let command = |program: &str| {
+        let mut command = Command::new(program);
+        // Some packages prompt for configuration.
+        command.env("DEBIAN_FRONTEND", "noninteractive");
+        command
+    };
+    let mut install = command("apt-get");
+    install.args(["install", "-y", "-q", "-o", "DPkg::Lock::Timeout=600"]);
+    // apt-get installs nothing after an interrupted installation. dpkg fails here if that one is
+    // still running, or lacks packages; apt-get then waits for it, or adds them.
+    if has_dpkg_entries(Path::new(DPKG_JOURNAL)) {
+        let _ = run(command("dpkg").args(["--configure", "--pending"]));
+        install.args(["--fix-broken", "--no-remove"]);
+    }
+    run(command("apt-get").args(["update", "-q"]))?;
+    run(install.args(args))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_numbered_file_shows_an_interrupted_installation() {
+        let journal = env::temp_dir().join(format!("ottla-dpkg-{}", std::process::id()));
+        assert!(!has_dpkg_entries(&journal));
+        std::fs::create_dir(&journal).unwrap();
+        for (name, is_interrupted) in [("tmp.i", false), ("0007", true)] {
+            std::fs::write(journal.join(name), "").unwrap();
+            assert_eq!(has_dpkg_entries(&journal), is_interrupted);
+        }
+        std::fs::remove_dir_all(journal).unwrap();
+    }
 }
