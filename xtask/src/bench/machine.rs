@@ -17,8 +17,8 @@ const MEGABYTES: u64 = 1024;
 /// Number of appends used to measure the device's sync latency.
 const APPENDS: usize = 200;
 
-/// Describes the processors, memory and kernel, and the latency of a small synced append on the
-/// data device.
+/// Describes the processors, memory, kernel and TCP congestion control, and the latency of a small
+/// synced append on the data device.
 pub(super) fn describe() -> String {
     let processors = thread::available_parallelism().map_or(0, usize::from);
     let model = first_line("/proc/cpuinfo", "model name");
@@ -28,15 +28,17 @@ pub(super) fn describe() -> String {
         .next()
         .and_then(|kb| kb.parse::<f64>().ok());
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    let tcp = fs::read_to_string("/proc/sys/net/ipv4/tcp_congestion_control").unwrap_or_default();
     let device = match synced_append() {
         Ok(microseconds) => format!("{microseconds:.0} us"),
         Err(error) => format!("unknown ({error})"),
     };
     format!(
-        "{processors} processors ({model}) that brokers and clients share, {:.0} GiB, Linux {}; an append of \
-         4 KiB with fdatasync takes {device} (median)",
+        "{processors} processors ({model}) that brokers and clients share, {:.0} GiB, Linux {} with TCP {}; \
+         an append of 4 KiB with fdatasync takes {device} (median)",
         kilobytes.unwrap_or_default() / 1048576.0,
         kernel.trim(),
+        tcp.trim(),
     )
 }
 

@@ -36,6 +36,7 @@ mod report;
 mod rows;
 mod run;
 mod stored;
+mod throttle;
 mod transactions;
 mod usage;
 mod warm;

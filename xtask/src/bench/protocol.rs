@@ -14,7 +14,7 @@ const FETCH_BYTES_MAX: i32 = 50 << 20;
 const PARTITION_FETCH_BYTES_MAX: i32 = 1 << 20;
 const BATCH_HEADER_BYTES: usize = 61;
 
-/// A batch of `records` records whose values are `bytes` zeros.
+/// A batch of `records` records whose values have `bytes` bytes of [`noise`].
 pub(super) fn batch(offset: i64, timestamp: i64, records: usize, bytes: usize) -> Vec<u8> {
     // Attributes, last offset delta, base and max timestamp, no producer (id, epoch, sequence).
     let mut body = vec![0; 2];
@@ -22,10 +22,12 @@ pub(super) fn batch(offset: i64, timestamp: i64, records: usize, bytes: usize) -
     body.extend([timestamp.to_be_bytes(); 2].concat());
     body.extend([0xff; 14]);
     body.extend((records as i32).to_be_bytes());
+    let mut noise = noise();
     for delta in 0..records {
         // Attributes, timestamp delta, offset delta, null key, the value, no headers.
         let mut record = [&[0, 0][..], &varint(delta), &[1], &varint(bytes)].concat();
-        record.resize(record.len() + bytes + 1, 0);
+        record.extend(noise.by_ref().take(bytes));
+        record.push(0);
         body.extend(varint(record.len()));
         body.extend(record);
     }
@@ -36,6 +38,13 @@ pub(super) fn batch(offset: i64, timestamp: i64, records: usize, bytes: usize) -
     batch.extend(crc32c(&body).to_be_bytes());
     batch.extend(body);
     batch
+}
+
+/// Bytes that do not compress. An S3 server or a file system would store zeros compressed, and the
+/// row would measure its codec.
+fn noise() -> impl Iterator<Item = u8> {
+    let next = |state: &u64| Some(state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1));
+    std::iter::successors(next(&1), next).map(|state| (state >> 56) as u8)
 }
 
 /// Encodes a non-negative number as a zigzag varint.
@@ -269,6 +278,13 @@ mod tests {
             [1, 1, 1, 2, 2]
         );
         assert_eq!(varint(1000), [0xd0, 0x0f]);
+    }
+
+    #[test]
+    fn values_do_not_repeat() {
+        let bytes = batch(0, 0, 100, 1_000);
+        let distinct = std::collections::BTreeSet::from_iter(bytes.windows(4));
+        assert!(distinct.len() > 99_000, "{}", distinct.len());
     }
 
     #[test]

@@ -19,6 +19,7 @@ use super::{
     report::{Column, Measured, Sample, median},
     rows::{Load, Producer, Row},
     run::{Bench, evict_from_page_cache},
+    throttle,
     usage::{Usage, reset_peak},
     warm_rows::{Variant, WarmLoad, Work},
 };
@@ -91,6 +92,11 @@ impl Bench {
         load: &WarmLoad,
         pairs: usize,
     ) -> Result<Measured, Failure> {
+        if let Some(reason) = throttle::skip_reason().filter(|_| load.is_throttled()) {
+            let mut column = Column::new(Contender::Ottla);
+            column.failed = Some(reason.to_owned());
+            return Ok(Measured::new(row, vec![column], Vec::new(), None));
+        }
         let last = thread::available_parallelism().map_or(1, usize::from) - 1;
         if !load.is_pinned() || last == 0 {
             let bucket = load
@@ -137,8 +143,9 @@ impl Bench {
         let can_run = |it: &&Contender| match it {
             // klite cannot delete topics, or create them with a configuration.
             Contender::Klite => false,
-            // Kafka's distribution has no plugin for a bucket.
-            Contender::Kafka => bucket.is_none(),
+            // Kafka's distribution has no plugin for a bucket. The kernel's threads write its
+            // files, so a throttle would not apply.
+            Contender::Kafka => bucket.is_none() && !load.is_throttled(),
             _ => true,
         };
         self.contenders

@@ -56,6 +56,10 @@ impl WarmLoad {
         self.work == Work::RemoteRead || self.background() == Some(Background::Uploads)
     }
 
+    pub(super) fn is_throttled(&self) -> bool {
+        self.background() == Some(Background::Throttle)
+    }
+
     pub(super) fn background(&self) -> Option<Background> {
         match self.variant {
             Variant::During(background) => Some(background),
@@ -96,7 +100,7 @@ const fn during(id: &'static str, name: &'static str, background: Background) ->
 }
 
 #[rustfmt::skip]
-pub(super) const ROWS: [Row; 20] = {
+pub(super) const ROWS: [Row; 21] = {
     use Variant::{ComparesSyncs, Plain, Tls};
     [
         row(("write-1p", "write 100 B, 1 partition", "2x"), Work::Write, (100, 1, 1), Plain),
@@ -118,6 +122,7 @@ pub(super) const ROWS: [Row; 20] = {
         during("latency-uploads", "the same during uploads", Background::Uploads),
         during("latency-cold-read", "the same during a read from the device", Background::ColdRead),
         during("latency-neighbour", "the same while another process writes", Background::Neighbour),
+        during("latency-throttled", "the same at 3,000 writes/s and 125 MB/s", Background::Throttle),
         row(("latency-replicated", "publish p99 at 5,000/s, 12 partitions, 3 replicas", "p99 and p99.9 1/5"), Work::Paced(5_000), (1024, 12, 3), Plain),
     ]
 };
