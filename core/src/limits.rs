@@ -86,8 +86,8 @@ pub const PRODUCER_SNAPSHOT_BYTES_MAX: u64 = 44 << 20;
 
 /// Bytes of log between two producer snapshots within a segment. Crash recovery starts at the
 /// newest snapshot below the recovery point, so it rereads at most this much durable data. A
-/// snapshot costs four syncs, and the interval makes them negligible next to the writes. A topic
-/// with small segments takes four snapshots per segment.
+/// snapshot costs as many syncs as a roll, and the interval makes them negligible next to the
+/// writes. Only segments below Kafka's minimum size, as in tests, get four snapshots each.
 pub const SNAPSHOT_INTERVAL_BYTES: u64 = 64 << 20;
 
 /// The largest index file that recovery reads in order to start within a segment. With a larger

@@ -13,6 +13,17 @@ use crate::{
     time::Duration,
 };
 
+/// Kafka's minimum for `segment.bytes`.
+const SEGMENT_BYTES_MIN: u32 = 1 << 20;
+
+/// See [`SNAPSHOT_INTERVAL_BYTES`].
+fn snapshot_interval_bytes(segment_bytes: u32) -> u64 {
+    match segment_bytes {
+        ..SEGMENT_BYTES_MIN => u64::from(segment_bytes) / 4,
+        _ => SNAPSHOT_INTERVAL_BYTES,
+    }
+}
+
 /// The effective configuration for partitions of a topic with these `overrides`.
 pub fn partition_config(layers: &Layers<'_>, overrides: &Entries) -> PartitionConfig {
     let integer = |name: &str| match value(layers, name, overrides) {
@@ -45,8 +56,7 @@ pub fn partition_config(layers: &Layers<'_>, overrides: &Entries) -> PartitionCo
     let remote = RemoteConfig::of(layers, overrides, has("delete"));
     let log = LogConfig {
         segment_bytes,
-        // Take a few producer state snapshots per segment, whatever its size.
-        snapshot_interval_bytes: SNAPSHOT_INTERVAL_BYTES.min(u64::from(segment_bytes) / 4),
+        snapshot_interval_bytes: snapshot_interval_bytes(segment_bytes),
         segment_ms: millis(integer("segment.ms")),
         segment_jitter_ms: millis(integer("segment.jitter.ms")),
         segment_index_bytes: u32_of("segment.index.bytes"),

@@ -233,14 +233,14 @@ mod tests {
     }
 
     #[test]
-    fn producer_snapshot_interval_is_a_quarter_segment_up_to_the_limit() {
+    fn producer_snapshot_interval_does_not_shrink_with_the_segments() {
         let interval = |segment_bytes: u32| {
             let overrides = [format!("log.segment.bytes={segment_bytes}")];
             let config = BrokerConfig::single_node(&overrides).unwrap();
             let log = BrokerSettings::new(&config).storage.default_config.log;
             log.snapshot_interval_bytes
         };
-        assert_eq!(interval(4 << 20), 1 << 20);
+        assert_eq!(interval(1 << 20), 64 << 20);
         assert_eq!(interval(1 << 30), 64 << 20);
     }
 
