@@ -72,6 +72,13 @@ pub trait Disk: Clone + Send + Sync + 'static {
     /// Removes a file. Open handles to it remain readable.
     fn remove_file(&self, path: &Path) -> impl Future<Output = Result<()>> + Send;
 
+    /// Like [`Disk::remove_file`], for a caller that no client waits for. It may take longer, so
+    /// that it delays no sync of another file.
+    #[doc(hidden)]
+    fn remove_file_gradually(&self, path: &Path) -> impl Future<Output = Result<()>> + Send {
+        self.remove_file(path)
+    }
+
     /// Removes a directory and its contents recursively.
     fn remove_dir_all(&self, path: &Path) -> impl Future<Output = Result<()>> + Send;
 

@@ -61,6 +61,7 @@ impl Disk for HostDisk {
         fn sync_dir(path: &Path) -> ();
         fn rename(from: &Path, to: &Path) -> ();
         fn remove_file(path: &Path) -> ();
+        fn remove_file_gradually(path: &Path) -> ();
         fn remove_dir_all(path: &Path) -> ();
         fn list(path: &Path) -> Vec<Entry>;
         fn metadata(path: &Path) -> Entry;

@@ -18,6 +18,7 @@ use tokio::runtime::Handle;
 use super::{
     file::{self, RealFile},
     os::os,
+    removal,
     sync::{Activity, RealSyncs},
 };
 use crate::disk::{Disk, Entry, OpenMode};
@@ -176,9 +177,16 @@ impl Disk for RealDisk {
         blocking(&self.runtime, move || fs::remove_file(path)).await
     }
 
+    async fn remove_file_gradually(&self, path: &Path) -> Result<()> {
+        let (path, activity) = (path.to_owned(), Arc::clone(&self.shared.activity));
+        let remove = move || removal::remove_file(&path, &activity);
+        blocking(&self.runtime, remove).await
+    }
+
     async fn remove_dir_all(&self, path: &Path) -> Result<()> {
-        let path = path.to_owned();
-        blocking(&self.runtime, move || fs::remove_dir_all(path)).await
+        let (path, activity) = (path.to_owned(), Arc::clone(&self.shared.activity));
+        let remove = move || removal::remove_dir_all(&path, &activity);
+        blocking(&self.runtime, remove).await
     }
 
     async fn list(&self, path: &Path) -> Result<Vec<Entry>> {

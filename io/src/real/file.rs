@@ -21,6 +21,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use super::{
     direct::{BLOCK, DIRECT_IO_BYTES_MIN, DirectFile},
     disk::{blocking, with_plain_kind},
+    durable::DurableWrites,
     os::os,
     page_cache_cost::PageCacheCost,
     sync::RealSyncs,
@@ -49,6 +50,9 @@ const RANGE_BYTES_MIN: usize = 64 * 1024;
 /// A small read takes as long as reading and then sending this many bytes.
 const READ_COST_BYTES: usize = 4 * 1024;
 
+/// The most space that is allocated beyond what was asked for.
+const ALLOCATION_STEP_MAX: u64 = 4 << 20;
+
 /// An open file; clones share the descriptor.
 #[derive(Clone, Debug)]
 pub struct RealFile {
@@ -61,6 +65,7 @@ struct OpenFile {
     file: Arc<StdFile>,
     syncs: Arc<RealSyncs>,
     write_back: WriteBack,
+    durable_writes: DurableWrites,
     /// `None` if direct I/O is disabled.
     direct_io: Option<DirectIoState>,
 }
@@ -156,6 +161,7 @@ impl RealFile {
             file: Arc::new(file),
             syncs,
             write_back: WriteBack::new(),
+            durable_writes: DurableWrites::default(),
             direct_io,
         };
         Self {
@@ -319,19 +325,23 @@ impl File for RealFile {
     async fn write_durably(&self, at: u64, bytes: Bytes) -> Result<()> {
         self.invalidate_from(at);
         let file = Arc::clone(&self.file);
-        blocking(&self.runtime, move || {
+        let write = move || {
             match &file.direct_io {
                 Some(direct_io) => drop(direct_io.direct.write(&file, at, &[bytes])?),
                 None => write_all(&file, at, &[bytes])?,
             }
             file.sync_data()
-        })
-        .await
+        };
+        self.file.durable_writes.run(&self.runtime, write).await
     }
 
     async fn allocate(&self, at: u64, len: u64) -> Result<()> {
-        self.blocking(move |file| os().allocate(file, at, len))
-            .await
+        let rounded = allocation_end(at + len) - at;
+        let allocate = move |file: &StdFile| {
+            // A disk that is nearly full may still have the space that is needed.
+            (os().allocate(file, at, rounded)).or_else(|_| os().allocate(file, at, len))
+        };
+        self.blocking(allocate).await
     }
 
     async fn truncate(&self, len: u64) -> Result<()> {
@@ -342,6 +352,13 @@ impl File for RealFile {
     async fn len(&self) -> Result<u64> {
         Ok(self.file.metadata()?.len())
     }
+}
+
+/// Where an allocation up to `end` ends. Files that grow in turns by small allocations get an
+/// extent for each, and their syncs, reads and removal pay for that. This adds at most an eighth.
+fn allocation_end(end: u64) -> u64 {
+    let step = 1 << (end / 8).clamp(1, ALLOCATION_STEP_MAX).ilog2();
+    end.next_multiple_of(step)
 }
 
 /// Reads until `buffer` holds `len` bytes or the file ends. After an error, `buffer` holds the
@@ -407,6 +424,17 @@ mod tests {
         Disk, Io, OpenMode,
         real::{DirectIo, run},
     };
+
+    #[test]
+    fn allocations_of_a_large_file_end_at_few_positions() {
+        let ends = (1..=8_192).map(|it| it * (128 << 10) + 100);
+        let rounded = ends.map(|end| {
+            let extra = allocation_end(end) - end;
+            assert!(extra <= ALLOCATION_STEP_MAX.min(end / 8), "{end}");
+            end + extra
+        });
+        assert!(std::collections::BTreeSet::from_iter(rounded).len() < 320);
+    }
 
     #[test]
     fn read_ahead_of_a_direct_write_is_complete_although_its_ends_are_cached() {

@@ -10,10 +10,12 @@
 
 mod direct;
 mod disk;
+mod durable;
 mod file;
 mod net;
 mod os;
 mod page_cache_cost;
+mod removal;
 mod sync;
 mod termination;
 mod write_back;

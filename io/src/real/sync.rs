@@ -77,7 +77,7 @@ impl Activity {
         *lock(&self.0) = Some(Instant::now());
     }
 
-    fn is_busy(&self) -> bool {
+    pub(super) fn is_busy(&self) -> bool {
         lock(&self.0).is_some_and(|last| last.elapsed() < QUIET_AFTER)
     }
 }

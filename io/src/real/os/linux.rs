@@ -6,7 +6,7 @@ use std::{
     mem::MaybeUninit,
     num::NonZeroU64,
     ops::Range,
-    os::fd::{AsRawFd, BorrowedFd},
+    os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd},
     path::Path,
 };
 
@@ -23,6 +23,9 @@ const SYNCFS_FILE_SYSTEMS: [i64; 4] = [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_
 
 /// The number of `cachestat` (Linux 6.5) on every architecture that Ottla supports.
 const SYS_CACHESTAT: libc::c_long = 451;
+
+/// The `fcntl` command that chooses the signal for a broken lease.
+const F_SETSIG: libc::c_int = 10;
 
 pub(super) struct Linux;
 
@@ -109,6 +112,25 @@ impl Os for Linux {
         if tcp_congestion(socket).is_ok_and(|name| name.starts_with("bbr")) {
             _ = set_tcp_congestion(socket, "reno");
         }
+    }
+
+    fn create_event(&self) -> Option<OwnedFd> {
+        // SAFETY: the call takes no pointer.
+        let descriptor = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) };
+        // SAFETY: the descriptor is new, so nothing else owns it.
+        (descriptor >= 0).then(|| unsafe { OwnedFd::from_raw_fd(descriptor) })
+    }
+
+    /// The kernel grants a write lease only to the only handle. An `open` during the lease sends a
+    /// signal, and the default one would end the process.
+    fn is_only_handle(&self, file: &File) -> bool {
+        let set = |command, value: libc::c_int| {
+            // SAFETY: the descriptor is open, and these commands take an integer.
+            unsafe { libc::fcntl(file.as_raw_fd(), command, value) == 0 }
+        };
+        set(F_SETSIG, libc::SIGURG)
+            && set(libc::F_SETLEASE, libc::F_WRLCK)
+            && set(libc::F_SETLEASE, libc::F_UNLCK)
     }
 
     fn open_direct(&self, file: &File) -> Option<File> {

@@ -13,7 +13,7 @@ use std::{
     io::{Error, ErrorKind, Result},
     mem::MaybeUninit,
     ops::Range,
-    os::fd::BorrowedFd,
+    os::fd::{BorrowedFd, OwnedFd},
     path::Path,
     sync::atomic::{AtomicBool, Ordering},
 };
@@ -72,6 +72,16 @@ pub(super) trait Os: Sync {
 
     /// Stops the congestion control of `socket` from pacing its packets, if it does.
     fn stop_pacing(&self, _socket: BorrowedFd<'_>) {}
+
+    /// A counter that a poller reports as readable after each write to it.
+    fn create_event(&self) -> Option<OwnedFd> {
+        None
+    }
+
+    /// Whether it is known that no other handle or mapping of `file` exists, in any process.
+    fn is_only_handle(&self, _file: &File) -> bool {
+        false
+    }
 
     /// Opens `file` again, for direct I/O.
     fn open_direct(&self, _file: &File) -> Option<File> {
