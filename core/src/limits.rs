@@ -149,6 +149,9 @@ pub const READ_AHEAD_BYTES_MAX: usize = 17 << 20;
 /// threads.
 pub const BLOCKING_THREADS_MAX: usize = 32;
 
+/// Uploads in flight. Each holds one of those threads, even while it waits; appends need the rest.
+pub(crate) const UPLOADS_MAX: usize = BLOCKING_THREADS_MAX / 2;
+
 /// Threads for syncs. A partition has one sync in flight, which waits for another partition's only
 /// beyond this number. The file system commits concurrent syncs together.
 #[doc(hidden)]

@@ -25,6 +25,8 @@
 //! | Unrestored | the log opens although the journal lacks entries | Lost |
 //! | Lost | the log is reopened for a leader's records or an unclean election, and the token file is gone | none |
 
+#[doc(hidden)]
+pub mod background;
 mod contents;
 mod format;
 #[doc(hidden)]

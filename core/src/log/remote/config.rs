@@ -153,7 +153,8 @@ impl RemoteSettings {
         let millis = |key| Duration::from_millis(number(key));
         Self {
             task_interval: millis("remote.log.manager.task.interval.ms"),
-            uploads_max: number("remote.log.manager.copier.thread.pool.size") as usize,
+            uploads_max: (number("remote.log.manager.copier.thread.pool.size") as usize)
+                .min(crate::limits::UPLOADS_MAX),
             reads_max: number("remote.log.reader.threads") as usize,
             copy_bytes_per_second: number("remote.log.manager.copy.max.bytes.per.second"),
             fetch_bytes_per_second: number("remote.log.manager.fetch.max.bytes.per.second"),

@@ -17,6 +17,7 @@ use futures_util::{
     stream::FuturesUnordered,
 };
 use ottla_core::{
+    journal::background::Work,
     log::{
         FileName, FileSuffix, Request, Swap,
         cleaner::{
@@ -318,6 +319,7 @@ impl<I: Io> Job<I> {
         total.fetch_add(bytes as u64, Ordering::Relaxed);
         let io = &self.hosted.io;
         let delay = self.cleaner.scheduler().throttle(io.now().monotonic, bytes);
+        let delay = delay.max(self.location.background_delay(Work::Compaction, bytes));
         if !delay.is_zero() {
             io.sleep(delay).await;
         }

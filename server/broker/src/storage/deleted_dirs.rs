@@ -63,7 +63,8 @@ async fn remove_files<I: Io>(io: &I, removal_lock: &RemovalLock, dir: &Path) -> 
     let _guard = removal_lock.lock().await;
     for entry in io.disk().list(dir).await? {
         if !entry.is_dir {
-            io.disk().remove_file(&dir.join(entry.name)).await?;
+            let path = dir.join(entry.name);
+            io.disk().remove_file_gradually(&path).await?;
         }
     }
     Ok(())

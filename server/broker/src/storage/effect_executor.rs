@@ -337,7 +337,7 @@ async fn write_runs<I: Io>(
         let written = location.write(file, at, pieces).await;
         location.with_reserve(written, again).await?;
         if let FileName::Log(segment) = file {
-            location.on_segment_write((segment, at), copy.as_deref());
+            location.on_segment_write((segment, at), end - at, copy.as_deref());
         }
     }
     Ok(())
@@ -486,7 +486,9 @@ async fn delete<I: Io>(location: &LogLocation<I>, names: Vec<FileName>) -> io::R
             for path in renamed {
                 let _guard = removal_lock.lock().await;
                 // Any remains are removed when the partition is next opened.
-                if let Err(error) = remove_if_exists(&io, &path).await {
+                if let Err(error) = io.disk().remove_file_gradually(&path).await
+                    && error.kind() != io::ErrorKind::NotFound
+                {
                     tracing::warn!(path = %path.display(), %error, "failed to remove a file of a deleted segment");
                 }
             }

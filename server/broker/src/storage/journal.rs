@@ -10,6 +10,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use ottla_core::{
     journal::{
         Contents, FrameWrite, GUARD_DIR, JOURNAL_FILE, Job, Journal, PartitionId, RELEASED_FILE,
         Release, Token,
+        background::{BackgroundPace, Work},
         guard::Guard,
         recovery::{FileOp, Replayer, Step},
     },
@@ -66,6 +68,7 @@ pub(super) struct DirectoryJournal {
 
 struct State {
     machine: Journal,
+    background: BackgroundPace,
     /// Wakes the task of each partition that has a token.
     wakeups: BTreeMap<PartitionId, Arc<Notify>>,
     is_stopped: bool,
@@ -80,6 +83,7 @@ impl DirectoryJournal {
             dir: dir.to_owned(),
             state: Mutex::new(State {
                 machine: Journal::new(bytes),
+                background: BackgroundPace::default(),
                 wakeups: BTreeMap::new(),
                 is_stopped: false,
                 guard: Guard::new(properties),
@@ -221,7 +225,9 @@ impl DirectoryJournal {
                 let path = self.dir.join(META_PROPERTIES);
                 properties = io.disk().open(&path, OpenMode::ReadWrite).await.ok();
             }
+            let started = io.now().monotonic;
             let written = self.write(io.disk(), &mut file, frame).await;
+            (self.state().background).on_journal_write(io.now().monotonic, started);
             if let (Err(error), false) = (&written, is_failing) {
                 tracing::warn!(dir = %self.dir.display(), %error, "failed to write the journal; syncing segments instead");
             }
@@ -316,8 +322,9 @@ impl<I: Io> LogLocation<I> {
     }
 
     /// See [`Journal::on_write`].
-    pub(super) fn on_segment_write(&self, at: (i64, u64), pieces: Option<&[Bytes]>) {
+    pub(super) fn on_segment_write(&self, at: (i64, u64), len: u64, pieces: Option<&[Bytes]>) {
         let mut state = self.journal.state();
+        state.background.on_append(len);
         self.enter(&mut state, at, pieces);
     }
 
@@ -340,6 +347,7 @@ impl<I: Io> LogLocation<I> {
         if !state.machine.covers(self.number, at.0) {
             return Ok(false);
         }
+        state.background.on_append(len as u64);
         drop(state);
         marks::APPEND_GATHERED.reach();
         self.active.tail().push(at, pieces);
@@ -366,6 +374,19 @@ impl<I: Io> LogLocation<I> {
             return Err(io::Error::other("an earlier sync of the segment failed"));
         }
         self.sync_segment(segment).await
+    }
+
+    /// See [`BackgroundPace::delay`].
+    pub(super) fn background_delay(&self, work: Work, bytes: usize) -> Duration {
+        (self.journal.state().background).delay(self.io.now().monotonic, work, bytes as u64)
+    }
+
+    /// Waits for the [`LogLocation::background_delay`].
+    pub(super) async fn pace_background(&self, work: Work, bytes: usize) {
+        let delay = self.background_delay(work, bytes);
+        if !delay.is_zero() {
+            self.io.sleep(delay).await;
+        }
     }
 
     /// See [`Disk::expect_appends`].

@@ -9,6 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::{join_all, join3};
+use ottla_core::journal::background::Work;
 use ottla_core::{
     limits::{MOVE_ASSIGNMENT_TIMEOUT, PARTITION_REOPEN_DELAY_MAX, PARTITION_REOPEN_DELAY_MIN},
     log::{
@@ -248,6 +249,10 @@ impl<I: Io> Mover<I> {
                 to.write_at(at, vec![bytes]).await?;
             }
             self.throttle.has_copied(read);
+            if !is_rest {
+                let source = self.hosted.location();
+                source.pace_background(Work::Move, read as usize).await;
+            }
             copied += read;
             if read < len {
                 break;

@@ -4,6 +4,7 @@ use std::{io, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::ready, stream};
+use ottla_core::journal::background::Work;
 use ottla_core::log::{
     FileName,
     index::txn::AbortedTxn,
@@ -87,6 +88,8 @@ impl<I: Io> Job<I> {
                     bytes.len() as u64,
                 )
                 .await;
+            let location = partition.hosted.location();
+            location.pace_background(Work::Upload, bytes.len()).await;
             remote.store.write(name, &mut *writer, bytes).await.ok()?;
             if segment.is_some() {
                 return remote.store.finish(name, writer).await.ok().and(segment);

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use ottla_core::limits::{GATHERING_PARTITIONS_MIN, TAIL_BYTES_MAX};
+use ottla_core::{
+    journal::background::Work,
+    limits::{GATHERING_PARTITIONS_MIN, TAIL_BYTES_MAX},
+};
 
 use super::{
     stalled_io::{StalledIo, Stalls},
@@ -115,6 +118,20 @@ fn restart_after_a_kill_restores_the_tail() {
         let storage = stalls::open(io, &killed, &Arc::default(), 16 << 20).await;
         let partition = storage.get(&name()).unwrap();
         assert_eq!(values(&partition, Isolation::LogEnd).await, it.expected);
+    });
+}
+
+#[test]
+fn background_work_is_delayed_after_a_journaled_append() {
+    run(|io, dir| async move {
+        let mut it = Gathering::start(io, &dir).await;
+        let location = it.partition.hosted.location();
+        // A pause of this process can make the journal look idle.
+        let mut attempts = 0..100;
+        while location.background_delay(Work::Upload, 1 << 40).is_zero() {
+            assert!(attempts.next().is_some());
+            it.append(Acks::All).await;
+        }
     });
 }
 
