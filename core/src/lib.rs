@@ -40,6 +40,8 @@ pub mod quota;
 pub mod random;
 pub mod rebalance;
 pub mod recorder;
+#[doc(hidden)]
+pub mod rejected_sequences;
 pub mod replica;
 pub mod replication;
 #[doc(hidden)]

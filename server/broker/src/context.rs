@@ -11,6 +11,7 @@ use std::{
 
 use ottla_core::{
     config::listeners::SecurityProtocol,
+    rejected_sequences::RejectedSequences,
     security::{Caller, Principal, TopicGrants},
     time::Instant,
 };
@@ -97,6 +98,7 @@ pub struct ClientState {
     /// Whether a controller on an empty or restored disk accepted it before it had caught up.
     pub(crate) is_early: bool,
     pub(crate) grants: Mutex<TopicGrants>,
+    pub(crate) rejected: Mutex<RejectedSequences>,
     /// The monotonic time, in nanoseconds, until which no request may start; 0 if not muted.
     muted_until: AtomicU64,
     /// Nanoseconds of processing that no quota has been charged for yet.

@@ -377,6 +377,23 @@ fn reused_sequence_is_acknowledged_only_for_the_same_records() {
 }
 
 #[test]
+fn batch_behind_a_rejected_one_gets_the_same_error_once() {
+    with_broker(&SMALL, |env| async move {
+        let (mut link, mut other) = (Link::open(&env).await, Link::open(&env).await);
+        let at = |sequence| produce(BatchBuilder::new().producer(7, 0, sequence), &[(1, "a")]);
+        let unknown = (ErrorCode::UnknownTopicOrPartition, -1);
+        assert_eq!(link.write(&at(1)).await, unknown);
+        other.set_up().await;
+        assert_eq!(other.write(&at(0)).await, (ErrorCode::None, 0));
+        assert_eq!(link.write(&at(2)).await, unknown);
+        let gap = (ErrorCode::OutOfOrderSequenceNumber, -1);
+        assert_eq!(link.write(&at(2)).await, gap);
+        assert_eq!(link.write(&at(1)).await, (ErrorCode::None, 1));
+        env
+    });
+}
+
+#[test]
 fn transaction_completes_after_its_topic_was_deleted() {
     with_broker(&SMALL, |env| async move {
         let mut link = Link::open(&env).await;

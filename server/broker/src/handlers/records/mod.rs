@@ -7,5 +7,6 @@ pub mod list_offsets;
 mod local_sync;
 pub mod offset_for_leader_epoch;
 pub mod produce;
+mod rejected_sequences;
 mod reused_sequences;
 pub(crate) mod share_fetch;

@@ -27,7 +27,9 @@ use ottla_wire::{
     records::batches_in,
 };
 
-use super::{leader_hints, local_sync::extra_sync_timeout, reused_sequences};
+use super::{
+    leader_hints, local_sync::extra_sync_timeout, rejected_sequences::SoleBatch, reused_sequences,
+};
 use crate::{
     broker::Broker,
     context::RequestContext,
@@ -125,7 +127,7 @@ pub async fn handle<I: Io>(
     context: &RequestContext,
     request: ProduceRequest,
 ) -> ProduceResponse {
-    let now = broker.io.now();
+    let (now, sole) = (broker.io.now(), SoleBatch::of(context, &request));
     let since = now.monotonic;
     let timeout = Duration::from_millis(request.timeout_ms.max(0).unsigned_abs().into());
     let acks = parse_acks(request.acks);
@@ -184,6 +186,9 @@ pub async fn handle<I: Io>(
         responses,
         ..Default::default()
     };
+    if let Some(sole) = sole {
+        sole.finish(&mut response);
+    }
     leader_hints::add_to_produce(broker, context, &mut response);
     response
 }
