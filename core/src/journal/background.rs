@@ -5,9 +5,9 @@
 //!
 //! | state | event | result |
 //! |---|---|---|
-//! | no journal write for [`QUIET_AFTER`] | background work | no delay |
+//! | no journal write for `QUIET_AFTER` | background work | no delay |
 //! | otherwise | background work | a delay, for the base rate times the boost |
-//! | any | slow journal writes have taken 1 % of a [`PERIOD`] | the boost halves, to at least 1 |
+//! | any | slow journal writes have taken 1 % of a `PERIOD` | the boost halves, to at least 1 |
 //! | any | a period with paced work ends without that | the boost grows by a quarter |
 //! | any | a period without paced work ends | the boost is 1 |
 

@@ -178,15 +178,11 @@ impl Disk for RealDisk {
     }
 
     async fn remove_file_gradually(&self, path: &Path) -> Result<()> {
-        let (path, activity) = (path.to_owned(), Arc::clone(&self.shared.activity));
-        let remove = move || removal::remove_file(&path, &activity);
-        blocking(&self.runtime, remove).await
+        removal::remove_file(&self.runtime, path.to_owned(), &self.shared.activity).await
     }
 
     async fn remove_dir_all(&self, path: &Path) -> Result<()> {
-        let (path, activity) = (path.to_owned(), Arc::clone(&self.shared.activity));
-        let remove = move || removal::remove_dir_all(&path, &activity);
-        blocking(&self.runtime, remove).await
+        removal::remove_dir_all(&self.runtime, path.to_owned(), &self.shared.activity).await
     }
 
     async fn list(&self, path: &Path) -> Result<Vec<Entry>> {

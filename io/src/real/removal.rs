@@ -7,12 +7,13 @@ use std::{
     fs::{self, File, OpenOptions},
     io::Result,
     os::unix::fs::MetadataExt as _,
-    path::Path,
-    thread,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
-use super::{os::os, sync::Activity};
+use tokio::runtime::Handle;
+
+use super::{disk::blocking, os::os, sync::Activity};
 
 /// Freeing this much takes about a millisecond.
 const STEP_BYTES_MIN: u64 = 4 << 20;
@@ -27,44 +28,67 @@ fn step_bytes() -> u64 {
     STEP_BYTES_MIN.max(page * page / 8)
 }
 
-/// Like [`fs::remove_file`]. It blocks.
-pub(super) fn remove_file(path: &Path, activity: &Activity) -> Result<()> {
+/// Like [`fs::remove_file`].
+pub(super) async fn remove_file(
+    runtime: &Handle,
+    path: PathBuf,
+    activity: &Activity,
+) -> Result<()> {
     if !activity.is_busy() {
-        return fs::remove_file(path);
+        return blocking(runtime, move || fs::remove_file(path)).await;
     }
-    remove_in_steps(path, |_| {
-        thread::sleep(PAUSE);
-        activity.is_busy()
-    })
+    let mut left = blocking(runtime, move || unlink(&path)).await?;
+    while let Some(file) = left {
+        tokio::time::sleep(PAUSE).await;
+        let is_busy = activity.is_busy();
+        // Closing the file frees whatever is left.
+        let step = move || Ok(Some(file).filter(|it| is_busy && shrink(it)));
+        left = blocking(runtime, step).await?;
+    }
+    Ok(())
 }
 
-/// Like [`fs::remove_dir_all`], which does not follow a symbolic link either. It blocks.
-pub(super) fn remove_dir_all(dir: &Path, activity: &Activity) -> Result<()> {
-    if activity.is_busy() && fs::symlink_metadata(dir)?.is_dir() {
-        for entry in fs::read_dir(dir)?.flatten() {
-            if entry.metadata().is_ok_and(|it| it.len() > step_bytes()) {
-                // The call below reports an error that persists.
-                _ = remove_file(&entry.path(), activity);
-            }
+/// Like [`fs::remove_dir_all`].
+pub(super) async fn remove_dir_all(
+    runtime: &Handle,
+    dir: PathBuf,
+    activity: &Activity,
+) -> Result<()> {
+    if activity.is_busy() {
+        let listed = dir.clone();
+        for path in blocking(runtime, move || large_files(&listed)).await? {
+            // The call below reports an error that persists.
+            _ = remove_file(runtime, path, activity).await;
         }
     }
-    fs::remove_dir_all(dir)
+    blocking(runtime, move || fs::remove_dir_all(dir)).await
 }
 
-/// `pause` runs before each step, and returns whether to continue in steps.
-fn remove_in_steps(path: &Path, mut pause: impl FnMut(&File) -> bool) -> Result<()> {
+/// Like the removal of `dir`, this follows no symbolic link.
+fn large_files(dir: &Path) -> Result<Vec<PathBuf>> {
+    if !fs::symlink_metadata(dir)?.is_dir() {
+        return Ok(Vec::new());
+    }
+    let paths = fs::read_dir(dir)?.flatten().map(|it| it.path());
+    Ok(paths.filter(|it| is_large_file(it)).collect())
+}
+
+fn is_large_file(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|it| it.is_file() && it.len() > step_bytes())
+}
+
+/// Removes a file's name. Returns a handle that keeps its blocks, if it is large.
+fn unlink(path: &Path) -> Result<Option<File>> {
+    let open = || OpenOptions::new().write(true).open(path).ok();
+    let file = is_large_file(path).then(open).flatten();
+    fs::remove_file(path).map(|()| file)
+}
+
+/// Frees the last step of a file. Returns whether it could.
+fn shrink(file: &File) -> bool {
     let step = step_bytes();
-    let found = fs::symlink_metadata(path).ok();
-    let large = found.filter(|it| it.is_file() && it.len() > step);
-    let file = large.and_then(|_| OpenOptions::new().write(true).open(path).ok());
-    fs::remove_file(path)?;
-    // Closing the file frees whatever is left.
-    while let Some(file) = &file
-        && pause(file)
-        && let Some(len) = unreachable_len(file).filter(|len| *len > step)
-        && file.set_len((len - 1) / step * step).is_ok()
-    {}
-    Ok(())
+    let len = unreachable_len(file).filter(|len| *len > step);
+    len.is_some_and(|len| file.set_len((len - 1) / step * step).is_ok())
 }
 
 /// The length of a file that has no name and no other handle, so that nothing can read it.
@@ -75,9 +99,8 @@ fn unreachable_len(file: &File) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::PathBuf;
-
     use super::*;
+    use crate::real::run;
 
     fn large_file(dir: &Path) -> (PathBuf, u64) {
         let (path, len) = (dir.join("segment"), 3 * step_bytes() + 7);
@@ -88,11 +111,11 @@ mod tests {
     /// Removes a file. Returns its length before each step.
     fn lengths(path: &Path) -> Vec<u64> {
         let mut lengths = Vec::new();
-        let pause = |file: &File| {
+        let mut left = unlink(path).unwrap();
+        while let Some(file) = left {
             lengths.push(file.metadata().unwrap().len());
-            true
-        };
-        remove_in_steps(path, pause).unwrap();
+            left = Some(file).filter(shrink);
+        }
         assert!(fs::symlink_metadata(path).is_err());
         lengths
     }
@@ -136,17 +159,23 @@ mod tests {
         fs::create_dir_all(dir.join("inner")).unwrap();
         let (path, len) = large_file(&dir);
         std::os::unix::fs::symlink(&dir, &link).unwrap();
-        activity.on_append();
-        remove_dir_all(&link, &activity).unwrap();
+        let remove = |dir| {
+            let removed = run(|_| async {
+                activity.on_append();
+                remove_dir_all(&Handle::current(), dir, &activity).await
+            });
+            removed.unwrap().unwrap();
+        };
+        remove(link);
         assert_eq!(fs::metadata(path).unwrap().len(), len);
-        remove_dir_all(&dir, &activity).unwrap();
+        remove(dir);
         assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
     }
 
     #[test]
     fn missing_file_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
-        let error = remove_in_steps(&dir.path().join("absent"), |_| true).unwrap_err();
+        let error = unlink(&dir.path().join("absent")).unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::NotFound);
     }
 }

@@ -1,7 +1,7 @@
 //! Work that a broker or its host does while a latency row is measured. The row lasts as long.
 
 use std::{
-    fs, io, thread,
+    fs, io,
     time::{Duration, Instant},
 };
 
@@ -11,7 +11,6 @@ use super::{
     generator::{Generator, write_burst},
     rows::scaled,
     run::{Bench, evict_from_page_cache},
-    throttle::Throttled,
     warm::{change_topic, failed},
 };
 use crate::{broker::Broker, process::Failure};
@@ -33,8 +32,6 @@ pub(super) enum Background {
     ColdRead,
     /// Another process writes to the same file system.
     Neighbour,
-    /// The device accepts fewer writes.
-    Throttle,
 }
 
 /// Does the work. One that has no end of its own lasts for the given time.
@@ -42,7 +39,7 @@ pub(super) type Job<'a> = Box<dyn FnOnce(Duration) -> Result<(), Failure> + 'a>;
 
 impl Background {
     pub(super) fn has_topic(self) -> bool {
-        !matches!(self, Self::Neighbour | Self::Throttle)
+        self != Self::Neighbour
     }
 
     /// Stores what the work needs, in [`TOPIC`].
@@ -91,15 +88,6 @@ impl Background {
                     write_burst(&mut file, NEIGHBOUR_MIB, NEIGHBOUR_PAUSE)
                 })
             }),
-            Self::Throttle => {
-                let throttled = Throttled::new(broker.pid(), &broker.data);
-                let throttled = throttled.map_err(|it| Failure::Start("a cgroup".into(), it))?;
-                Box::new(|time| {
-                    let _throttled = throttled;
-                    thread::sleep(time);
-                    Ok(())
-                })
-            }
         })
     }
 }
