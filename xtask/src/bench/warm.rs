@@ -19,7 +19,7 @@ use super::{
     report::{Column, Measured, Sample, median},
     rows::{Load, Producer, Row},
     run::{Bench, evict_from_page_cache},
-    throttle,
+    throttle::{self, Throttled},
     usage::{Usage, reset_peak},
     warm_rows::{Variant, WarmLoad, Work},
 };
@@ -235,6 +235,9 @@ impl Bench {
             .background()
             .map(|it| it.prepare(self, broker))
             .transpose()?;
+        let throttle = || Throttled::new(broker.pid(), &broker.data);
+        let throttled = load.is_throttled().then(throttle).transpose();
+        let _throttled = throttled.map_err(|error| Failure::Start("a cgroup".into(), error))?;
         // Dirty pages of an earlier run would delay this one's syncs.
         rustix::fs::sync();
         brokers.iter().for_each(|broker| reset_peak(broker.pid()));

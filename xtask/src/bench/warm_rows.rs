@@ -36,6 +36,8 @@ pub(super) enum Variant {
     /// Adds a column for Kafka with `flush.messages=1`.
     ComparesSyncs,
     Tls,
+    /// The device accepts fewer writes.
+    Throttled,
     During(Background),
 }
 
@@ -57,7 +59,7 @@ impl WarmLoad {
     }
 
     pub(super) fn is_throttled(&self) -> bool {
-        self.background() == Some(Background::Throttle)
+        self.variant == Variant::Throttled
     }
 
     pub(super) fn background(&self) -> Option<Background> {
@@ -101,7 +103,7 @@ const fn during(id: &'static str, name: &'static str, background: Background) ->
 
 #[rustfmt::skip]
 pub(super) const ROWS: [Row; 21] = {
-    use Variant::{ComparesSyncs, Plain, Tls};
+    use Variant::{ComparesSyncs, Plain, Throttled, Tls};
     [
         row(("write-1p", "write 100 B, 1 partition", "2x"), Work::Write, (100, 1, 1), Plain),
         row(("write-16p", "write 1 KiB, 16 partitions", "2x"), Work::Write, (1024, 16, 1), Plain),
@@ -122,7 +124,7 @@ pub(super) const ROWS: [Row; 21] = {
         during("latency-uploads", "the same during uploads", Background::Uploads),
         during("latency-cold-read", "the same during a read from the device", Background::ColdRead),
         during("latency-neighbour", "the same while another process writes", Background::Neighbour),
-        during("latency-throttled", "the same at 3,000 writes/s and 125 MB/s", Background::Throttle),
+        row(("latency-throttled", "the same at 3,000 writes/s and 125 MB/s", "p99 within 1.5x of `latency`"), Work::Paced(10_000), (1024, 16, 1), Throttled),
         row(("latency-replicated", "publish p99 at 5,000/s, 12 partitions, 3 replicas", "p99 and p99.9 1/5"), Work::Paced(5_000), (1024, 12, 3), Plain),
     ]
 };
