@@ -257,6 +257,18 @@ impl DiskState {
         files.collect()
     }
 
+    /// Whether a directory called `name` has a segment at `start`, and durably an earlier one.
+    pub(super) fn is_deleting_below(&self, name: &str, start: i64) -> bool {
+        let directories = |inode: &u64| self.directory(*inode).ok();
+        let parents = self.inodes.keys().filter_map(directories);
+        let mut dirs = parents.filter_map(|it| directories(it.cached.get(name)?));
+        let base = |file: &String| ottla_core::log::FileName::segment_base(file);
+        dirs.any(|dir| {
+            dir.cached.keys().filter_map(base).any(|it| it == start)
+                && dir.durable.keys().filter_map(base).any(|it| it < start)
+        })
+    }
+
     /// The cached contents of a file, or an empty slice if it does not exist.
     pub(super) fn contents(&self, path: &Path) -> &[u8] {
         let inode = self.resolve(path).ok().and_then(|resolve| resolve.inode);

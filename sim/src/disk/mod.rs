@@ -178,6 +178,11 @@ impl DiskDevice {
         self.lock().dir_contents(name)
     }
 
+    /// Whether a log starts with a segment at `start`, and a power loss may restore an earlier one.
+    pub(crate) fn is_deleting_below(&self, dir: &str, start: i64) -> bool {
+        self.lock().is_deleting_below(dir, start)
+    }
+
     /// The cached contents of a file. Empty if it does not exist.
     pub(crate) fn contents(&self, path: &Path) -> Vec<u8> {
         self.lock().contents(path).to_vec()

@@ -312,6 +312,14 @@ fn retention_of_a_tiered_log_is_checked_after_its_uploads() {
 }
 
 #[test]
+fn final_power_loss_waits_for_the_retention_that_was_read() {
+    let dir = TestDir::new("late-retention");
+    let scenario = include_str!("../fixtures/retention-at-the-final-read.toml");
+    let (status, text) = dir.sim(&["run", &dir.file("late.toml", scenario)]);
+    assert_eq!(status, Some(0), "{text}");
+}
+
+#[test]
 fn time_index_is_whole_after_a_failed_sync_a_kill_and_a_power_loss() {
     let dir = TestDir::new("time-index");
     let scenario = include_str!("../fixtures/time-index-entry-after-a-failed-sync.toml");

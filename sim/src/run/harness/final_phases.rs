@@ -23,6 +23,9 @@ use crate::{
 const GROUP_PROGRESS_TIMEOUT: Duration = Duration::from_secs(40);
 /// The time allowed for a rebalance that started during the faults.
 const GROUP_STABILIZE_TIME: Duration = Duration::from_secs(20);
+/// A started deletion gets half a second to become durable.
+const RETENTION_POLLS: u32 = 50;
+const RETENTION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The stop signals for the clients, in the order in which they are sent.
 #[derive(Default)]
@@ -215,9 +218,26 @@ impl Harness {
         }
     }
 
+    /// Waits for the retention whose result the final read has seen. As in Kafka, the log start
+    /// offset advances before the deletion is durable. One that never is still fails the checks.
+    async fn wait_for_retention(&self) {
+        let is_deleting = |(partition, start): (&TopicPartition, &i64)| {
+            let disk = self.servers()[0].node().disk();
+            self.has_retention(partition.name())
+                && disk.is_deleting_below(&partition.to_string(), *start)
+        };
+        for _ in 0..RETENTION_POLLS {
+            if !self.is_single_node() || !self.starts().iter().any(is_deleting) {
+                return;
+            }
+            self.world().clock().sleep(RETENTION_POLL_INTERVAL).await;
+        }
+    }
+
     /// Cuts the power of all idle brokers and restarts them. The data read before must still be
     /// there.
     pub(super) async fn verify_after_power_loss(&self) {
+        self.wait_for_retention().await;
         phases::begin(Phase::PowerLoss);
         let mut random = self.world().random("last act");
         let mut guards = Vec::new();
