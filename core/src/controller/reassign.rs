@@ -136,7 +136,17 @@ impl Elector<'_> {
                 "The reassignment cannot be cancelled: none of the original replicas has all committed records.",
             ));
         }
+        let needs_election = target.isr.is_empty();
         let record = self.change_partition(topic, index, target, |id| self.is_active(id));
+        if let Some(MetadataRecord::PartitionChange(change)) = &record
+            && needs_election
+            && removes_isr_member(partition, change)
+        {
+            return Err(ApiError::new(
+                ErrorCode::InvalidReplicaAssignment,
+                "The change would remove the only in-sync replicas while no remaining replica can lead. Retry when one is online.",
+            ));
+        }
         if let Some(MetadataRecord::PartitionChange(change)) = &record
             && drops_needed_copy(partition, change, self.min_isr(topic))
             && !self.cluster.is_unclean_allowed(topic)
@@ -148,6 +158,14 @@ impl Elector<'_> {
         }
         Ok(record)
     }
+}
+
+/// Whether a change leaves a removed replica in the ISR. Without ELR, the last ISR stays until a
+/// leader is elected.
+fn removes_isr_member(partition: &PartitionImage, change: &PartitionChangeRecord) -> bool {
+    let mut after = partition.clone();
+    after.merge(change);
+    !after.isr.iter().all(|id| after.has_replica(*id))
 }
 
 /// Whether a change deletes a copy on which acknowledgements relied. A remaining replica may have
@@ -386,6 +404,21 @@ mod tests {
             "the leader stays until a preferred election"
         );
     }
+
+    #[test]
+    fn unclean_cancellation_without_elr_needs_an_original_replica_that_can_lead() {
+        let mut moving = PartitionImage::held_by(&[2, 1, 3]);
+        moving.adding_replicas = Box::new([3]);
+        (moving.isr, moving.leader) = (Box::new([3]), 3);
+        for (online, is_rejected) in [(&[3][..], true), (&[], true), (&[1, 3], false)] {
+            let target = cancellation(&moving).unwrap();
+            assert!(target.isr.is_empty());
+            let change = target.change(None, |id| online.contains(&id), |_| Uuid::UNASSIGNED_DIR);
+            let removes = removes_isr_member(&moving, &change.unwrap());
+            assert_eq!(removes, is_rejected, "{online:?}");
+        }
+    }
+
     #[test]
     fn cancelling_while_leaderless_does_not_elect_an_incomplete_replica() {
         let mut moving = PartitionImage::held_by(&[1, 2, 3]);
