@@ -63,9 +63,12 @@ pub enum Output {
     StartElection(RecoveryElection),
     /// Step this replica with [`Resign`](super::Input::Resign).
     Resign(TopicPartition),
-    /// The controller may have elected this replica in an epoch that the broker does not know yet,
-    /// and may now depose it. The lease does not cover it until the metadata is current.
+    /// The controller may now depose this replica, also from an epoch that the broker does not know
+    /// yet. The lease does not cover it until the metadata is current.
     SuspendLease(TopicPartition),
+    /// The controller keeps this replica as the last ISR member, so it has all committed records.
+    /// The lease covers it again at once, because a full disk may keep the metadata behind.
+    ResumeLease(TopicPartition),
 }
 
 /// What the storage has under a partition's name.
@@ -105,7 +108,7 @@ pub struct HostedReplica {
 /// | Inspecting | `Inspected`, and an assignment differs from the controller's | `SuspendLease` for lost replicas; `Send` | Sending |
 /// | Inspecting | the same, but the metadata version has no assignments | `Reregister`, if a replica blocks others | Idle |
 /// | Inspecting | `Inspected`, and no assignment differs | | Idle |
-/// | Sending | `Response` | `StartElection` for usable replicas without a leader; `Resign` for lost ones | Idle |
+/// | Sending | `Response` | `StartElection` for usable replicas without a leader; `Resign` for lost ones; `ResumeLease` for last ISR members | Idle |
 /// | Sending | `Response` with an error; `RequestFailed` | | BackingOff |
 /// | BackingOff | `Timer` | `Inspect` | Inspecting |
 /// | not Idle | `Dirty` | | the same; the next `Inspect` includes those replicas |
@@ -181,7 +184,6 @@ struct AssignmentChange {
     /// Other replicas depend on this one, which cannot serve them.
     blocks_others: bool,
     has_leader: bool,
-    may_stay_leader: bool,
 }
 
 impl Assignments {
@@ -279,10 +281,7 @@ impl Assignments {
         self.state = if changes.is_empty() {
             self.idle(now)
         } else {
-            // A leader that stays as the last ISR member must keep its lease.
-            let lost = changes
-                .iter()
-                .filter(|it| it.assignment.directory == Uuid::LOST_DIR && !it.may_stay_leader);
+            let lost = (changes.iter()).filter(|it| it.assignment.directory == Uuid::LOST_DIR);
             out.extend(lost.map(|it| Output::SuspendLease(it.name.clone())));
             out.push(Output::Send(request_directories(&changes)));
             let inspected = replicas.into_keys().collect();
@@ -369,7 +368,6 @@ impl Assignments {
             },
             blocks_others: is_lost && (fault == Some(Fault::Fenced) || is_waited_for),
             has_leader: partition.leader().is_some(),
-            may_stay_leader: is_intact && partition.leader == self.me,
         })
     }
 
@@ -411,7 +409,8 @@ impl Assignments {
         };
         let mut changes = mem::take(changes);
         let last_in_isr = last_in_isr(response);
-        changes.retain(|change| !last_in_isr.contains(&change.key));
+        let kept = changes.extract_if(.., |change| last_in_isr.contains(&change.key));
+        out.extend(kept.map(|change| Output::ResumeLease(change.name)));
         let recovered = recovered_replicas(&changes);
         if !recovered.is_empty() {
             let election = RecoveryElection::new(now, self.me, recovered);

@@ -4,7 +4,8 @@
 //! Invariants:
 //! * `CompleteLeader`: a replica that lost its records with its disk is never elected;
 //! * `IntactIsTrue`: a replica that is reported as intact has no permanent fault;
-//! * `ResignsWhenReplaced`: a replica resigns only once the controller has it as lost.
+//! * `ResignsWhenReplaced`: a replica resigns only once the controller has it as lost;
+//! * `LostHasNoLease`: no lease covers a replica while the controller may accept it as lost.
 
 use alloc::{collections::VecDeque, vec, vec::Vec};
 
@@ -87,6 +88,7 @@ struct World {
     absent: Option<bool>,
     request: Option<Vec<DirectoryData>>,
     elections: Vec<RecoveryElection>,
+    is_suspended: bool,
     resignations: usize,
     reregistrations: usize,
 }
@@ -125,6 +127,7 @@ impl World {
             absent: None,
             request: None,
             elections: Vec::new(),
+            is_suspended: false,
             resignations: 0,
             reregistrations: 0,
         };
@@ -209,7 +212,11 @@ impl World {
         let mut is_suspended = false;
         for output in out {
             match output {
-                Output::SuspendLease(_) => is_suspended = true,
+                Output::SuspendLease(_) => (is_suspended, self.is_suspended) = (true, true),
+                Output::ResumeLease(_) => {
+                    assert_eq!(self.controller.isr[..], [ME], "LostHasNoLease");
+                    self.is_suspended = false;
+                }
                 Output::Inspect(_) => {
                     let local = LocalReplica {
                         hosted: self.absent.is_none().then_some(self.replica),
@@ -222,16 +229,7 @@ impl World {
                 Output::Send(request) => {
                     let is_offline = self.replica.fault == Some(Fault::Offline);
                     assert!(!is_offline || !is_intact(&request), "IntactIsTrue");
-                    let leads = self
-                        .image
-                        .topic_by_id(TOPIC)
-                        .unwrap()
-                        .partition(0)
-                        .unwrap()
-                        .leader
-                        == ME;
-                    let may_be_deposed =
-                        request[0].id == Uuid::LOST_DIR && !(leads && is_intact(&request));
+                    let may_be_deposed = request[0].id == Uuid::LOST_DIR;
                     assert_eq!(is_suspended, may_be_deposed, "LostHasNoLease");
                     assert!(self.request.replace(request).is_none(), "two requests");
                 }
@@ -373,7 +371,7 @@ fn leader_with_a_full_disk_resigns_and_is_reported_again_when_the_fault_expires(
     let mut world = World::latest();
     world.apply(Event::SetFault(Some(Fault::DiskFull)));
     assert!(is_intact(world.request.as_ref().unwrap()));
-    assert_eq!(world.resignations, 0);
+    assert_eq!((world.resignations, world.is_suspended), (0, true));
     world.apply(Event::Deliver);
     assert_eq!((world.controller.leader, world.resignations), (PEER, 1));
     world.apply(Event::SetFault(None));
@@ -389,7 +387,9 @@ fn last_isr_member_with_a_full_disk_keeps_leading_although_its_metadata_is_stale
     let mut world = World::latest();
     world.apply(Event::PeerFails);
     world.apply(Event::SetFault(Some(Fault::DiskFull)));
-    assert!(world.request.is_some());
+    assert!(world.request.is_some() && world.is_suspended);
+    world.apply(Event::Deliver);
+    assert!(!world.is_suspended);
     world.converge();
     assert_eq!((world.controller.leader, world.resignations), (ME, 0));
 }

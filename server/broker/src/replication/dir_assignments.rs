@@ -32,7 +32,9 @@ pub(super) async fn run<I: Io>(shared: Arc<Shared<I>>) {
     let report = async {
         let mut suspended = Suspensions::new();
         while let Some(mut input) = next_input(&shared, &machine).await {
-            while let Some(directories) = step(&shared, &mut machine, input, &mut suspended) {
+            while let Some(directories) =
+                step(&shared, &mut machine, input, &mut suspended, &reported)
+            {
                 input = send(&shared, directories).await;
             }
             if !suspended.is_empty() {
@@ -72,6 +74,7 @@ fn step<I: Io>(
     machine: &mut Assignments,
     input: Input,
     suspended: &mut Suspensions<I>,
+    reported: &watch::Sender<Suspensions<I>>,
 ) -> Option<Vec<DirectoryData>> {
     // The image stays locked, so that a confirmation cannot overwrite one from newer metadata.
     let image = shared.metadata.cache.image();
@@ -99,6 +102,10 @@ fn step<I: Io>(
                             .get(&name)
                             .map(|it| (name, Suspension::begin(it))),
                     );
+                }
+                Output::ResumeLease(name) => {
+                    suspended.remove(&name);
+                    reported.send_modify(|it| drop(it.remove(&name)));
                 }
                 Output::Resign(name) => {
                     if let Some(replica) = shared.storage.get(&name) {
