@@ -30,6 +30,8 @@ pub enum LossAlert {
     AwaitsStore = 4,
     /// The leader uploads nothing until the controller records its session.
     AwaitsController = 5,
+    /// The replica's disk has rejected records for lack of space.
+    DiskFull = 6,
 }
 
 impl Partition {

@@ -56,6 +56,7 @@ pub fn decode(fields: &[RawTaggedField]) -> BTreeMap<TopicPartition, LossAlert> 
             "3" => LossAlert::RemoteGap,
             "4" => LossAlert::AwaitsStore,
             "5" => LossAlert::AwaitsController,
+            "6" => LossAlert::DiskFull,
             _ => return None,
         };
         let (index, topic) = (words.next()?.parse().ok()?, words.next()?);

@@ -221,6 +221,18 @@ async fn read(io: &RealIo, address: &str, count: usize) -> Vec<bytes::Bytes> {
     values
 }
 
+fn assert_health_names_the_full_disk(address: &str) {
+    let mut command = Command::new(binary());
+    let output = command.args(["cluster", "health", "-b", address]).output();
+    let output = output.unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let problem = "has a full disk, which rejects records: full-0";
+    assert!(
+        !output.status.success() && errors.contains(problem),
+        "{errors}"
+    );
+}
+
 pub(crate) fn full_disk_rejects_produce_serves_fetches_and_recovers_when_space_is_freed() {
     let dir = tempfile::tempdir().unwrap();
     let disk = SmallDisk::mount(dir.path(), "tmpfs").expect(NEEDS_ROOT);
@@ -263,6 +275,7 @@ pub(crate) fn full_disk_rejects_produce_serves_fetches_and_recovers_when_space_i
                 Some(ErrorCode::KafkaStorageError),
                 "{rejected:?}"
             );
+            assert_health_names_the_full_disk(&address);
             // The last page of the metadata log may also have free space.
             fill(&rest);
             let unopened = fill_metadata_log(&admin, broker.port, round).await;

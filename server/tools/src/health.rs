@@ -224,7 +224,7 @@ pub async fn check(io: &RealIo, admin: &Admin<RealIo>) -> Result<Health, Failure
     Ok(health)
 }
 
-/// The problems of replicas that have lost records or whose leader has, and what was not checked.
+/// The problems that brokers report of their replicas, and what was not checked.
 async fn losses(
     io: &RealIo,
     admin: &Admin<RealIo>,
@@ -261,6 +261,10 @@ async fn losses(
             (
                 LossAlert::AwaitsController,
                 "uploads nothing until the store and the controller accept it, and its log says why",
+            ),
+            (
+                LossAlert::DiskFull,
+                "has a full disk, which rejects records",
             ),
         ] {
             let names = alerts.iter().filter(|(_, it)| **it == alert);

@@ -158,11 +158,15 @@ async fn report<I: Io>(
         Done::Synced(_, Err(error)) | Done::Journal(Err(error)) => sync_failed(hosted, &error),
         Done::Journal(Ok(())) => {}
         Done::Changed(through, Err(error)) => {
-            let location = hosted.location();
-            tracing::error!(
-                partition = %hosted.name, dir = %location.dir.display(), effect = through.0, %error,
-                "failed to write to the log"
-            );
+            let full = error.kind() == io::ErrorKind::StorageFull;
+            // Producers retry continually, so only the first rejection is worth logging.
+            if !(full && hosted.is_disk_full()) {
+                let location = hosted.location();
+                tracing::error!(
+                    partition = %hosted.name, dir = %location.dir.display(), effect = through.0, %error,
+                    "failed to write to the log"
+                );
+            }
             // Effects queued after the failed change are dropped, unless the machine emits them
             // again. The result of a running sync is reported first.
             while let Some(done) = executor.drain_sync().await {
@@ -174,7 +178,6 @@ async fn report<I: Io>(
                     _ => {}
                 }
             }
-            let full = error.kind() == io::ErrorKind::StorageFull;
             let mut state = hosted.state();
             state.effects.clear();
             state.step(&hosted.io, Input::ChangeFailed { full });

@@ -345,9 +345,10 @@ impl<I: Io> Storage<I> {
         hosted.chain(self.missing_replicas()).collect()
     }
 
-    /// The replicas that have lost records, or whose leader has.
+    /// The replicas that need the operator's attention.
     pub(crate) fn loss_alerts(&self) -> BTreeMap<TopicPartition, LossAlert> {
         let hosted = self.iter().into_iter().filter_map(|it| {
+            let is_full = it.hosted.is_disk_full();
             let state = it.hosted.state();
             let alert = match state.partition() {
                 Some(partition) => partition.loss_alert(),
@@ -356,7 +357,8 @@ impl<I: Io> Storage<I> {
                     .is_damaged()
                     .then_some(LossAlert::MissingRecords),
             };
-            Some((it.name().clone(), alert?))
+            let alert = alert.or(is_full.then_some(LossAlert::DiskFull))?;
+            Some((it.name().clone(), alert))
         });
         let missing = self.missing_replicas().into_iter();
         let missing = missing.map(|name| (name, LossAlert::MissingRecords));

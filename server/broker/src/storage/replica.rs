@@ -10,7 +10,9 @@ use ottla_core::{
 };
 use ottla_io::Io;
 
-use super::{PartitionHandle, PendingRequests, ReplicaFault, Uuid};
+use super::{
+    PartitionHandle, PendingRequests, ReplicaFault, Uuid, hosted_partition::HostedPartition,
+};
 
 impl<I: Io> PartitionHandle<I> {
     /// The partition's pending Fetch and AlterPartition requests.
@@ -57,8 +59,7 @@ impl<I: Io> PartitionHandle<I> {
     /// The facts that decide in which directory the replica is reported to the controller.
     pub(crate) fn status(&self) -> HostedReplica {
         let now = self.hosted.io.now().monotonic;
-        let location = self.hosted.location();
-        let is_low_on_space = location.reserves.is_released(location.directory);
+        let is_low_on_space = self.hosted.is_low_on_space();
         let replica = &self.hosted.state().replica;
         HostedReplica {
             topic_id: self.topic_id(),
@@ -185,5 +186,18 @@ impl<I: Io> PartitionHandle<I> {
             epoch: machine.epoch_for(offset - 1).max(0),
             offset,
         })
+    }
+}
+
+impl<I: Io> HostedPartition<I> {
+    fn is_low_on_space(&self) -> bool {
+        let location = self.location();
+        location.reserves.is_released(location.directory)
+    }
+
+    /// Whether the disk has rejected this replica's records, and may still be full.
+    pub(super) fn is_disk_full(&self) -> bool {
+        let (now, is_low_on_space) = (self.io.now().monotonic, self.is_low_on_space());
+        self.state().replica.fault(now, is_low_on_space) == Some(Fault::DiskFull)
     }
 }
