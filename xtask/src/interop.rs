@@ -39,9 +39,9 @@ use clocks::Clocks;
 
 const USAGE: &str = "usage: cargo xtask interop [--against ADDRESS | --install] [--rotate N] [--full | SUITE...]
 --rotate N adds N of the slow suites and a tenth of kafka-tests, chosen by the commit
-suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, procedures, rebalance, takeover, security, authorization, secure-takeover, compaction, compacted-readers, transactions, groups, group-errors, dead-letters, monitoring, console, dev-examples, dev-faults, kills, power-loss, picture, loader, hadoop, lake, tiered, kafka-tests";
+suites: python, franz, sarama, js, java, tools, quickstart, wire, kafka-dir, configs, cluster, procedures, rebalance, takeover, security, authorization, secure-takeover, compaction, compacted-readers, transactions, groups, group-errors, dead-letters, monitoring, console, dev-examples, dev-faults, kills, power-loss, picture, loader, hadoop, lake, tiered, helm, kafka-tests";
 
-const SUITES: [&str; 35] = [
+const SUITES: [&str; 36] = [
     KAFKA_TESTS,
     "python",
     "franz",
@@ -75,13 +75,15 @@ const SUITES: [&str; 35] = [
     DEV_EXAMPLES,
     DEV_FAULTS,
     TIERED,
+    HELM,
     PICTURE,
     LOADER,
 ];
 
 /// The suites that run only with `--full` or `--rotate`, or by name.
-const SLOW: [&str; 24] = [
+const SLOW: [&str; 25] = [
     KAFKA_TESTS,
+    HELM,
     TIERED,
     POWER_LOSS,
     DEV_FAULTS,
@@ -171,8 +173,11 @@ const DEV_EXAMPLES: &str = "dev-examples";
 const DEV_FAULTS: &str = "dev-faults";
 /// Tiers a topic of three nodes to SeaweedFS, and replaces a node. It needs `micromamba`.
 const TIERED: &str = "tiered";
+/// Runs the pods that the Helm chart renders. It needs `micromamba`.
+const HELM: &str = "helm";
 /// The suites that start their own nodes. They take the binary and a directory.
-const WITH_OWN_NODES: [&str; 20] = [
+const WITH_OWN_NODES: [&str; 21] = [
+    HELM,
     COMPACTED_READERS,
     TIERED,
     DEV_EXAMPLES,
@@ -207,7 +212,8 @@ const WITH_GO: [&str; 7] = [
 const GO_PROGRAMS: &str =
     "./franz ./sarama ./secured ./copier ./commits ./member ./groups ./writer ./reader";
 /// The suites that need Python packages.
-const WITH_PACKAGES: [&str; 19] = [
+const WITH_PACKAGES: [&str; 20] = [
+    HELM,
     COMPACTED_READERS,
     TIERED,
     LAKE,
@@ -510,19 +516,25 @@ impl InteropPaths {
         Ok(())
     }
 
-    fn install_s3_server(&self, suites: &[&str]) -> Result<(), Failure> {
-        let prefix = self.installed.join("seaweedfs");
-        if !suites.contains(&TIERED) || prefix.exists() || env::var_os("WEED").is_some() {
-            return Ok(());
+    /// Installs the programs from conda-forge that `suites` need, unless a variable names them.
+    fn install_programs(&self, suites: &[&str]) -> Result<(), Failure> {
+        for (suite, package, variable) in [
+            (TIERED, "seaweedfs", "WEED"),
+            (HELM, "kubernetes-helm", "HELM"),
+        ] {
+            let prefix = self.installed.join(package);
+            if suites.contains(&suite) && !prefix.exists() && env::var_os(variable).is_none() {
+                let words = ["create", "-q", "-y", "-c", "conda-forge", package, "-p"];
+                run(Command::new("micromamba").args(words).arg(prefix))?;
+            }
         }
-        let words = ["create", "-q", "-y", "-c", "conda-forge", "seaweedfs", "-p"];
-        run(Command::new("micromamba").args(words).arg(prefix))
+        Ok(())
     }
 
     pub(crate) fn install(&self, suites: &[&str]) -> Result<(), Failure> {
         let includes = |suite: &str| suites.contains(&suite);
         Self::install_packages(suites)?;
-        self.install_s3_server(suites)?;
+        self.install_programs(suites)?;
         if includes(QUICKSTART) || WITH_PACKAGES.into_iter().any(includes) {
             let venv = self.installed.join("venv");
             if !venv.join("bin/pip").exists() {
@@ -536,6 +548,7 @@ impl InteropPaths {
             }
             pip.args(LAKE_PACKAGES.split(' ').filter(|_| includes(LAKE)));
             pip.args(includes(TIERED).then_some("pyarrow"));
+            pip.args(includes(HELM).then_some("pyyaml"));
             run(&mut pip)?;
             if includes(HADOOP) {
                 for tool in ["python/hdfs.py", "python/spark.py"] {

@@ -24,9 +24,11 @@ const FILES: [(&str, &str); 7] = [
 ];
 
 /// Directories whose files keep their source paths, so that relative links still work.
-const COPIED_AS_IS: [&str; 5] = [
+const COPIED_AS_IS: [&str; 7] = [
     "docs",
     "docs/adr",
+    "xtask/dist/helm",
+    "xtask/dist/helm/templates",
     "xtask/dist/monitoring",
     "client/load/examples",
     "scenarios",
