@@ -31,6 +31,9 @@ const PORTS: Range<u16> = 10_000..12_000;
 /// The cluster ID used to format log directories.
 const CLUSTER_ID: &str = "MkU3OEVBNTcwNTJENDM2Qk";
 
+/// Takes a metadata snapshot after about a thousand new partitions, instead of after 20 MiB.
+pub(crate) const FREQUENT_SNAPSHOTS: &str = "metadata.log.max.record.bytes.between.snapshots=50000";
+
 /// A broker process with its own data directory. It is killed on drop.
 pub(crate) struct Broker {
     child: Child,
@@ -171,11 +174,12 @@ impl Broker {
     }
 
     /// Starts three nodes of `build` with replication factor 3. They run on `hosts`, with separate
-    /// disks, if any are given.
+    /// disks, if any are given. `settings` has more lines for their properties files.
     pub(crate) fn start_three(
         paths: &InteropPaths,
         hosts: &[Rc<Host>],
         build: &Path,
+        settings: &str,
     ) -> Result<Vec<Self>, Failure> {
         let tools = || Command::new(build);
         let name = if build == binary() {
@@ -183,7 +187,7 @@ impl Broker {
         } else {
             "other-data"
         };
-        Self::start_cluster(paths, hosts, name, tools, |file| {
+        Self::start_cluster(paths, hosts, (name, settings), tools, |file| {
             let build = build.to_owned();
             move || {
                 let mut command = Command::new(&build);
@@ -197,9 +201,10 @@ impl Broker {
     pub(crate) fn start_three_kafkas(
         paths: &InteropPaths,
         hosts: &[Rc<Host>],
+        settings: &str,
     ) -> Result<Vec<Self>, Failure> {
         let tools = || Command::new(paths.kafka());
-        Self::start_cluster(paths, hosts, "kafka-data", tools, |file| {
+        Self::start_cluster(paths, hosts, ("kafka-data", settings), tools, |file| {
             kafka_server(paths.kafka(), file)
         })
     }
@@ -209,7 +214,7 @@ impl Broker {
     fn start_cluster<C: Fn() -> Command + 'static>(
         paths: &InteropPaths,
         hosts: &[Rc<Host>],
-        name: &str,
+        (name, settings): (&str, &str),
         tools: impl Fn() -> Command,
         server: impl Fn(PathBuf) -> C,
     ) -> Result<Vec<Self>, Failure> {
@@ -230,16 +235,13 @@ impl Broker {
                 None => fresh_data_dir(paths, &format!("{name}{id}")).map_err(failed)?,
             };
             let file = paths.installed().join(format!("{name}{id}.properties"));
-            // Take a metadata snapshot after about a thousand new partitions, instead of after 20
-            // MiB.
             let properties = format!(
                 "process.roles=broker,controller\nnode.id={id}\n\
                  controller.listener.names=CONTROLLER\n\
                  listeners=PLAINTEXT://{address},CONTROLLER://{controller}\n\
                  controller.quorum.voters={}\nlog.dirs={}\n\
                  default.replication.factor=3\nmin.insync.replicas=2\n\
-                 offsets.topic.replication.factor=3\n\
-                 metadata.log.max.record.bytes.between.snapshots=50000\n",
+                 offsets.topic.replication.factor=3\n{settings}\n",
                 voters.join(","),
                 data.display()
             );
@@ -370,6 +372,13 @@ impl Broker {
 
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
+    }
+
+    /// The errors that this process has written to its standard error.
+    pub(crate) fn logged_errors(&self) -> Vec<String> {
+        let log = fs::read_to_string(log_of(&self.data)).unwrap_or_default();
+        let errors = log.lines().filter(|line| line.contains(" ERROR "));
+        errors.map(str::to_owned).collect()
     }
 
     /// Time from process start to the first response.

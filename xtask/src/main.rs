@@ -45,6 +45,8 @@ usage: cargo xtask COMMAND
             [--list] [--resume] [--skip STEP] [STEP...]
   bench     Ottla and Apache Kafka side by side
             [--against kafka,klite] [--rows ROW,...] [--pairs N] [--json FILE] [--write] [--list]
+  scale     creation, idle cost, fail-over, restarts and deletion with ever more partitions
+            [--partitions N,...] [--against kafka]
   counts    instructions, allocations, copies, system calls and disk operations, each within its limit
             [--only GROUP,...] [--write REASON]
   check     formatting, clippy, compat and docs, warnings denied
@@ -78,6 +80,7 @@ fn main() -> ExitCode {
         "coverage" => coverage::run(&rest),
         "test" => test::run(&rest),
         "bench" => bench::run(&rest),
+        "scale" => bench::scale(&rest),
         "counts" => counts::run(&rest),
         "check" => check::run(),
         "all" => all::run(&rest),

@@ -82,10 +82,20 @@ impl Contender {
         paths: &InteropPaths,
         hosts: &[Rc<Host>],
     ) -> Result<Vec<Broker>, Failure> {
+        self.start_three_with(paths, hosts, broker::FREQUENT_SNAPSHOTS)
+    }
+
+    /// Like [`Contender::start_three`], with these lines in each properties file.
+    pub(super) fn start_three_with(
+        self,
+        paths: &InteropPaths,
+        hosts: &[Rc<Host>],
+        settings: &str,
+    ) -> Result<Vec<Broker>, Failure> {
         match self {
-            Self::Ottla => Broker::start_three(paths, hosts, &broker::binary()),
-            Self::Before => Broker::start_three(paths, hosts, &before()?),
-            Self::Kafka | Self::SyncingKafka => Broker::start_three_kafkas(paths, hosts),
+            Self::Ottla => Broker::start_three(paths, hosts, &broker::binary(), settings),
+            Self::Before => Broker::start_three(paths, hosts, &before()?, settings),
+            Self::Kafka | Self::SyncingKafka => Broker::start_three_kafkas(paths, hosts, settings),
             Self::Klite | Self::Spark => {
                 Err(Failure::Found("only a single node is supported".into()))
             }

@@ -26,13 +26,13 @@ use crate::{
 const PARTITIONS_PER_TOPIC_MAX: u32 = 9_990;
 
 /// Timeout of each step. Kafka needs milliseconds of CPU time for each log.
-const STEP_TIMEOUT: Duration = Duration::from_secs(300);
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The ID of the broker that is killed and restarted.
-const KILLED_BROKER: &str = "1";
+pub(super) const KILLED_BROKER: &str = "1";
 
 /// The leader that `ottla topic describe` prints for a leaderless partition.
-const NO_LEADER: &str = "none";
+pub(super) const NO_LEADER: &str = "none";
 
 impl Bench {
     pub(super) fn many_partitions(
@@ -120,7 +120,11 @@ impl Cluster {
 
     /// Creates `partitions` in as few requests as Kafka allows. Returns the milliseconds until all
     /// have a leader and a full ISR.
-    fn create_partitions(&mut self, partitions: u32, replicas: usize) -> Result<f64, Failure> {
+    pub(super) fn create_partitions(
+        &mut self,
+        partitions: u32,
+        replicas: usize,
+    ) -> Result<f64, Failure> {
         let start_time = Instant::now();
         for count in counts(partitions) {
             let name = format!("many-{}", self.topics.len());

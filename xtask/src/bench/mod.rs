@@ -35,6 +35,7 @@ mod protocol;
 mod report;
 mod rows;
 mod run;
+mod scale;
 mod stored;
 mod throttle;
 mod transactions;
@@ -44,6 +45,7 @@ mod warm_rows;
 
 use std::{fs, path::PathBuf};
 
+pub(crate) use self::scale::scale;
 use self::{contenders::Contender, report::Report, rows::Row, run::Bench};
 use crate::process::{Failure, root};
 

@@ -346,7 +346,7 @@ pub(super) fn median(mut values: Vec<f64>) -> f64 {
 }
 
 /// Formats a value with about three significant digits.
-fn format_short(value: f64) -> String {
+pub(super) fn format_short(value: f64) -> String {
     match value {
         v if v >= 1e6 => format!("{:.2} M", v / 1e6),
         v if v >= 1e4 => format!("{:.0} k", v / 1e3),

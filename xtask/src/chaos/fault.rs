@@ -11,7 +11,7 @@ use super::node::Node;
 use crate::{host::Lan, process::Failure};
 
 /// Sleeps in real time, which fault durations and external processes require.
-pub(super) fn sleep(time: Duration) {
+pub(crate) fn sleep(time: Duration) {
     std::thread::sleep(time);
 }
 

@@ -25,13 +25,13 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-pub(crate) use self::{
-    fault::poll_until,
-    load::{Client, ClientProcess, Clients},
-};
 use self::{
-    fault::{Fault, Rng, sleep},
+    fault::{Fault, Rng},
     node::{Address, Node},
+};
+pub(crate) use self::{
+    fault::{poll_until, sleep},
+    load::{Client, ClientProcess, Clients},
 };
 use crate::{
     broker, compat,

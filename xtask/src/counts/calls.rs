@@ -63,7 +63,7 @@ pub(super) fn count() -> Result<Counts, Failure> {
 /// Counts a produce to a partition with three replicas.
 pub(super) fn count_replicated() -> Result<Counts, Failure> {
     let paths = prepare()?;
-    let nodes = Broker::start_three(&paths, &[], &broker::binary())?;
+    let nodes = Broker::start_three(&paths, &[], &broker::binary(), broker::FREQUENT_SNAPSHOTS)?;
     let pids: Vec<u32> = nodes.iter().map(Broker::pid).collect();
     let options = format!("-b {}", nodes[0].address);
     per_batch(&pids, &paths, ", three replicas", &options)
