@@ -312,6 +312,14 @@ fn retention_of_a_tiered_log_is_checked_after_its_uploads() {
 }
 
 #[test]
+fn copier_joins_again_if_its_coordinator_lacks_the_upgrade() {
+    let dir = TestDir::new("late-upgrade");
+    let scenario = include_str!("../fixtures/coordinator-upgrades-last.toml");
+    let (status, text) = dir.sim(&["run", &dir.file("late.toml", scenario)]);
+    assert_eq!(status, Some(0), "{text}");
+}
+
+#[test]
 fn final_power_loss_waits_for_the_retention_that_was_read() {
     let dir = TestDir::new("late-retention");
     let scenario = include_str!("../fixtures/retention-at-the-final-read.toml");

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, error::Error, time::Duration};
 
 use futures_util::future::select;
 use ottla_client::{
-    ClientConfig, IsolationLevel, OffsetAndMetadata, TopicPartition,
-    consumer::{AutoOffsetReset, Consumer, ConsumerConfig, GroupProtocol},
+    ClientConfig, ErrorCode, GroupError, IsolationLevel, OffsetAndMetadata, TopicPartition,
+    consumer::{AutoOffsetReset, Consumer, ConsumerConfig, ConsumerError, GroupProtocol},
     producer::{Producer, Record, TransactionError, TransactionalProducer},
 };
 use ottla_core::{metadata::features::GROUP_VERSION, time::Instant};
@@ -121,10 +121,15 @@ impl Copier {
         consumer: &mut Consumer<SimIo>,
         producer: &mut TransactionalProducer<SimIo>,
     ) -> Result<bool, TransactionError> {
-        let records = consumer
-            .poll(Duration::from_millis(200))
-            .await
-            .unwrap_or_default();
+        let records = match consumer.poll(Duration::from_millis(200)).await {
+            // The coordinator has yet to apply the upgrade that another broker reported. The error
+            // is fatal for this consumer, as for Kafka's.
+            Err(ConsumerError::Group {
+                error: GroupError::Broker(error),
+                ..
+            }) if error.code == ErrorCode::UnsupportedVersion => return Ok(false),
+            polled => polled.unwrap_or_default(),
+        };
         if records.is_empty() {
             return Ok(true);
         }
