@@ -37,7 +37,7 @@ const SETTINGS: &str = "log.segment.delete.delay.ms=500";
 const REPLICAS: usize = 3;
 /// The partitions that each cluster creates, writes and deletes before it is measured.
 const WARM_UP_PARTITIONS: u32 = 1_000;
-/// How long a cluster settles, and is then observed at rest.
+/// The wait before an idle cluster is measured, and the length of that measurement.
 const IDLE_TIME: Duration = Duration::from_secs(5);
 /// The topic and the number of the writes that are timed one by one.
 const SINGLE_TOPIC: &str = "single";
