@@ -56,6 +56,7 @@ mod reassign;
 mod recorded;
 mod recovery;
 mod registration;
+mod report_order;
 mod request;
 mod resource_configs;
 mod scram;
@@ -86,6 +87,8 @@ pub use reachability::Reachability;
 #[doc(hidden)]
 pub use recovery::{LogReport, LogReports, LogSummary, log_reports_field};
 pub use registration::{SelfRegistration, broker_features};
+#[doc(hidden)]
+pub use report_order::ReportOrder;
 pub use request::{ApiError, ProducerIdBlock, Request, RequestError, Response};
 pub use tokens::token_owner;
 pub use types::{AppendRejection, ControllerSettings, Input, Output, TimerReason};

@@ -64,7 +64,8 @@ pub enum Output {
     /// Step this replica with [`Resign`](super::Input::Resign).
     Resign(TopicPartition),
     /// The controller may now depose this replica, also from an epoch that the broker does not know
-    /// yet. The lease does not cover it until the metadata is current.
+    /// yet. The lease does not cover it until [no request is in doubt](Assignments::is_in_doubt),
+    /// and the metadata is then current.
     SuspendLease(TopicPartition),
     /// The controller keeps this replica as the last ISR member, so it has all committed records.
     /// The lease covers it again at once, because a full disk may keep the metadata behind.
@@ -107,7 +108,8 @@ pub struct HostedReplica {
 /// | Idle | `Dirty`; `Timer`, while a replica has a transient fault | `Inspect` | Inspecting |
 /// | Inspecting | `Inspected`, and an assignment differs from the controller's | `SuspendLease` for lost replicas; `Send` | Sending |
 /// | Inspecting | the same, but the metadata version has no assignments | `Reregister`, if a replica blocks others | Idle |
-/// | Inspecting | `Inspected`, and no assignment differs | | Idle |
+/// | Inspecting | `Inspected`, no assignment differs, but a request is in doubt | `Send`, with no directories | Sending |
+/// | Inspecting | `Inspected`, otherwise | | Idle |
 /// | Sending | `Response` | `StartElection` for usable replicas without a leader; `Resign` for lost ones; `ResumeLease` for last ISR members | Idle |
 /// | Sending | `Response` with an error; `RequestFailed` | | BackingOff |
 /// | BackingOff | `Timer` | `Inspect` | Inspecting |
@@ -138,6 +140,7 @@ pub struct Assignments {
     /// that would reveal it.
     transient: BTreeSet<TopicPartition>,
     backoff: Duration,
+    is_in_doubt: bool,
 }
 
 /// The topic id and the partition index.
@@ -197,6 +200,7 @@ impl Assignments {
             dirty: BTreeSet::new(),
             transient: BTreeSet::new(),
             backoff: REPLICA_RETRY_MIN,
+            is_in_doubt: false,
         }
     }
 
@@ -240,6 +244,13 @@ impl Assignments {
         }
     }
 
+    /// Whether a failed request may still take effect. A later one that succeeds
+    /// [excludes that](crate::controller::ReportOrder).
+    #[must_use]
+    pub fn is_in_doubt(&self) -> bool {
+        self.is_in_doubt
+    }
+
     fn inspect(&mut self, out: &mut Vec<Output>) {
         let mut names = mem::take(&mut self.dirty);
         names.append(&mut self.transient);
@@ -277,8 +288,9 @@ impl Assignments {
                 out.push(Output::Reregister);
             }
             changes.clear();
+            self.is_in_doubt = false;
         }
-        self.state = if changes.is_empty() {
+        self.state = if changes.is_empty() && !self.is_in_doubt {
             self.idle(now)
         } else {
             let lost = (changes.iter()).filter(|it| it.assignment.directory == Uuid::LOST_DIR);
@@ -426,7 +438,7 @@ impl Assignments {
         }
         self.reported
             .retain(|(topic_id, _), _| image.topic_by_id(*topic_id).is_some());
-        self.backoff = REPLICA_RETRY_MIN;
+        (self.backoff, self.is_in_doubt) = (REPLICA_RETRY_MIN, false);
         self.state = self.idle(now);
     }
 
@@ -442,6 +454,7 @@ impl Assignments {
             });
         }
         self.dirty.append(inspected);
+        self.is_in_doubt = true;
         let until = now.after(self.backoff);
         self.state = State::BackingOff { until };
         self.backoff = (self.backoff * 2).min(RETRY_MAX);
@@ -453,8 +466,11 @@ impl Assignments {
             State::Idle { poll_at } => {
                 assert!(self.dirty.is_empty(), "idle with {:?} dirty", self.dirty);
                 assert_eq!(poll_at.is_none(), self.transient.is_empty());
+                assert!(!self.is_in_doubt, "idle with a request in doubt");
             }
-            State::Sending { changes, .. } => assert!(!changes.is_empty(), "an empty request"),
+            State::Sending { changes, .. } => {
+                assert!(!changes.is_empty() || self.is_in_doubt, "an empty request");
+            }
             State::BackingOff { .. } => assert!(!self.dirty.is_empty(), "nothing to retry"),
             State::Inspecting => assert!(self.transient.is_empty(), "a replica is not inspected"),
         }

@@ -229,7 +229,7 @@ impl World {
                 Output::Send(request) => {
                     let is_offline = self.replica.fault == Some(Fault::Offline);
                     assert!(!is_offline || !is_intact(&request), "IntactIsTrue");
-                    let may_be_deposed = request[0].id == Uuid::LOST_DIR;
+                    let may_be_deposed = request.iter().any(|it| it.id == Uuid::LOST_DIR);
                     assert_eq!(is_suspended, may_be_deposed, "LostHasNoLease");
                     assert!(self.request.replace(request).is_none(), "two requests");
                 }
@@ -272,6 +272,9 @@ impl World {
 
     /// The controller's handling of a request.
     fn serve(&mut self, request: &[DirectoryData]) -> AssignReplicasToDirsResponse {
+        if request.is_empty() {
+            return AssignReplicasToDirsResponse::default();
+        }
         let (directory, mut error_code) = (request[0].id, 0);
         if directory == self.directory() {
             // The controller writes no record for a repeated assignment.
@@ -545,6 +548,22 @@ fn failed_request_is_retried_with_a_growing_back_off() {
         world.apply(Event::Timer);
         assert_eq!(world.now.since(before).as_millis(), millis);
     }
+}
+
+#[test]
+fn failed_request_is_in_doubt_until_a_later_one_succeeds_even_if_nothing_is_left_to_report() {
+    let mut world = World::latest();
+    world.apply(Event::SetFault(Some(Fault::DiskFull)));
+    world.apply(Event::SetFault(None));
+    for _ in 0..2 {
+        world.apply(Event::LoseRequest);
+        world.apply(Event::Timer);
+        assert!(world.machine.is_in_doubt());
+        assert_eq!(world.request, Some(Vec::new()));
+    }
+    world.apply(Event::Deliver);
+    assert!(!world.machine.is_in_doubt());
+    assert_eq!((world.machine.next_timer(), world.request), (None, None));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::{
 };
 
 use ottla_core::{
-    controller::{Request, Response},
+    controller::{ReportOrder, Request, Response},
     metadata::MetadataImage,
     partition::TopicPartition,
     replica::assignments::{Assignments, Input, LocalReplica, Output},
@@ -30,14 +30,15 @@ pub(super) async fn run<I: Io>(shared: Arc<Shared<I>>) {
     let mut machine = Assignments::new(shared.metadata.cache.node_id());
     let reported = watch::Sender::new(Suspensions::new());
     let report = async {
-        let mut suspended = Suspensions::new();
+        let (mut suspended, mut number) = (Suspensions::new(), 0);
         while let Some(mut input) = next_input(&shared, &machine).await {
             while let Some(directories) =
                 step(&shared, &mut machine, input, &mut suspended, &reported)
             {
-                input = send(&shared, directories).await;
+                number += 1;
+                input = send(&shared, directories, number).await;
             }
-            if !suspended.is_empty() {
+            if !suspended.is_empty() && !machine.is_in_doubt() {
                 reported.send_modify(|it| it.append(&mut suspended));
             }
         }
@@ -141,7 +142,7 @@ fn inspect<I: Io>(
     replicas.collect()
 }
 
-async fn send<I: Io>(shared: &Shared<I>, directories: Vec<DirectoryData>) -> Input {
+async fn send<I: Io>(shared: &Shared<I>, directories: Vec<DirectoryData>, number: u64) -> Input {
     for DirectoryData { id, topics, .. } in &directories {
         let replicas: usize = topics.iter().map(|topic| topic.partitions.len()).sum();
         if *id == Uuid::LOST_DIR {
@@ -150,11 +151,12 @@ async fn send<I: Io>(shared: &Shared<I>, directories: Vec<DirectoryData>) -> Inp
             tracing::info!(replicas, directory = %id, "reporting directory assignments to the controller");
         }
     }
+    let epoch = (shared.metadata.raft.quorum()).map(|it| it.leader().borrow().epoch);
     let request = Request::AssignReplicas(AssignReplicasToDirsRequest {
         broker_id: shared.metadata.cache.node_id(),
         broker_epoch: shared.metadata.cache.broker_epoch(),
         directories,
-        ..Default::default()
+        unknown_tagged_fields: Vec::from_iter(epoch.map(|it| ReportOrder::field(it, number))),
     });
     match shared.metadata.controller.submit(request).await {
         Ok(Response::AssignReplicas(response)) => Input::Response(response),

@@ -19,7 +19,8 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use ottla_core::{
     controller::{
-        AppendRejection, Controller, Input, Output, Request, RequestError, Response, Seed,
+        AppendRejection, Controller, Input, Output, ReportOrder, Request, RequestError, Response,
+        Seed,
     },
     limits::METADATA_BATCH_BYTES_MAX,
     metadata::ReplayError,
@@ -235,6 +236,7 @@ impl<I: Io> Driver<I> {
         mut led: Option<(&mut watch::Receiver<Leader>, i32)>,
     ) -> Result<(), DriveError> {
         let node_id = self.metadata.cache.node_id();
+        let mut reports = ReportOrder::new(led.as_ref().map_or(self.epoch, |it| it.1));
         loop {
             self.append_voter_change()?;
             let timer = self.sleep_until(self.controller.next_timer().map(|(at, _)| at));
@@ -271,6 +273,13 @@ impl<I: Io> Driver<I> {
                         Some(ControllerEvent::Request(request, sender)) => {
                             if !has_space_for(&request, &self.publisher.storage).await {
                                 self.reject_disk_full(sender);
+                                continue;
+                            }
+                            if let Request::AssignReplicas(report) = &request
+                                && let Err(error) = reports.admit(self.controller.image(), report)
+                            {
+                                // The requester may be gone.
+                                let _ = sender.send(Err(error));
                                 continue;
                             }
                             self.request(request, sender)
