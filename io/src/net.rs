@@ -83,4 +83,8 @@ pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static {
     fn poll_send_range(&mut self, cx: &mut Context<'_>, range: &FileRange) -> Poll<Result<usize>> {
         range.poll_copy_to(self, cx)
     }
+
+    /// Called after a read is pending, if the reader can do nothing before `_bytes` more have
+    /// arrived. Until the next call, fewer may not wake it, but the end of the stream does.
+    fn expect_bytes(&mut self, _bytes: usize) {}
 }

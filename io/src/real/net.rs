@@ -3,6 +3,7 @@
 use std::{
     io::{ErrorKind, IoSlice, Result},
     net::SocketAddr,
+    ops::RangeInclusive,
     os::fd::AsFd,
     pin::Pin,
     task::{Context, Poll, ready},
@@ -29,6 +30,9 @@ const DESCRIPTORS_RESERVED: usize = 256;
 /// Minimum connection limit, even if few descriptors are available.
 const CONNECTIONS_MIN: usize = 64;
 
+/// The bytes that a reader may wait for at once. Fewer save less than the two system calls cost.
+const WAKE_BYTES: RangeInclusive<usize> = 8 << 10..=128 << 10;
+
 /// The operating system's TCP.
 #[derive(Clone, Copy, Debug)]
 pub struct RealNet;
@@ -39,7 +43,11 @@ pub struct RealListener(TcpListener);
 
 /// A TCP connection with Nagle's algorithm disabled.
 #[derive(Debug)]
-pub struct RealStream(TcpStream);
+pub struct RealStream {
+    socket: TcpStream,
+    /// The received bytes at which the kernel wakes the reader.
+    wake_at: usize,
+}
 
 /// Whether a connection stays within this host. Such a path has no queue for pacing to protect, and
 /// the timers of pacing cost a third of its throughput.
@@ -54,7 +62,10 @@ impl RealStream {
         if stream.local_addr().is_ok_and(|own| is_local(own, peer)) {
             os().stop_pacing(stream.as_fd());
         }
-        Self(stream)
+        Self {
+            socket: stream,
+            wake_at: 1,
+        }
     }
 }
 
@@ -125,17 +136,28 @@ impl Listener for RealListener {
 
 impl Stream for RealStream {
     fn peer_addr(&self) -> Result<SocketAddr> {
-        self.0.peer_addr()
+        self.socket.peer_addr()
     }
 
     fn local_addr(&self) -> Result<SocketAddr> {
-        self.0.local_addr()
+        self.socket.local_addr()
     }
 
     fn reset(self) {
         // Closing a socket with a zero linger time sends RST. If setting the option fails, dropping
         // the socket still closes the connection.
-        let _ = sockopt::set_socket_linger(&self.0, Some(std::time::Duration::ZERO));
+        let _ = sockopt::set_socket_linger(&self.socket, Some(std::time::Duration::ZERO));
+    }
+
+    /// A sender of small pieces, such as librdkafka with TLS, would wake the reader for each.
+    fn expect_bytes(&mut self, bytes: usize) {
+        let wake_at = match bytes < *WAKE_BYTES.start() {
+            true => 1,
+            false => 1 << bytes.min(*WAKE_BYTES.end()).ilog2(),
+        };
+        if wake_at != self.wake_at && os().wake_reader_at(self.socket.as_fd(), wake_at) {
+            self.wake_at = wake_at;
+        }
     }
 
     fn poll_send_range(&mut self, cx: &mut Context<'_>, range: &FileRange) -> Poll<Result<usize>> {
@@ -143,9 +165,9 @@ impl Stream for RealStream {
             return range.poll_copy_to(self, cx);
         };
         loop {
-            ready!(self.0.poll_write_ready(cx))?;
-            let send = || os().send_file(self.0.as_fd(), file, range.position(), range.len());
-            match self.0.try_io(Interest::WRITABLE, send) {
+            ready!(self.socket.poll_write_ready(cx))?;
+            let send = || os().send_file(self.socket.as_fd(), file, range.position(), range.len());
+            match self.socket.try_io(Interest::WRITABLE, send) {
                 Ok(0) if !range.is_empty() => return Poll::Ready(Err(range::truncated())),
                 Err(error) => match error.kind() {
                     ErrorKind::WouldBlock | ErrorKind::Interrupted => {}
@@ -164,7 +186,7 @@ impl AsyncRead for RealStream {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buffer)
+        Pin::new(&mut self.socket).poll_read(cx, buffer)
     }
 }
 
@@ -174,7 +196,7 @@ impl AsyncWrite for RealStream {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes)
+        Pin::new(&mut self.socket).poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
@@ -182,7 +204,7 @@ impl AsyncWrite for RealStream {
         cx: &mut Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<Result<usize>> {
-        Pin::new(&mut self.0).poll_write_vectored(cx, pieces)
+        Pin::new(&mut self.socket).poll_write_vectored(cx, pieces)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -190,11 +212,11 @@ impl AsyncWrite for RealStream {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
+        Pin::new(&mut self.socket).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
+        Pin::new(&mut self.socket).poll_shutdown(cx)
     }
 }
 
@@ -210,9 +232,33 @@ mod tests {
             let address = listener.local_addr().unwrap();
             let _client = RealNet.connect(address).await.unwrap();
             let (accepted, _) = listener.accept().await.unwrap();
-            sockopt::socket_keepalive(&accepted.0)
+            sockopt::socket_keepalive(&accepted.socket)
         });
         assert!(keepalive.unwrap().unwrap());
+    }
+
+    #[test]
+    fn reader_gets_the_bytes_that_it_expects_and_then_fewer_and_the_end() {
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+        let received = run(|_| async {
+            let listener = RealNet.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+            let client = RealNet.connect(listener.local_addr().unwrap()).await;
+            let (mut client, mut accepted) = (client.unwrap(), listener.accept().await.unwrap().0);
+            accepted.expect_bytes(32 << 10);
+            client.write_all(&[1; 32 << 10]).await.unwrap();
+            accepted.read_exact(&mut [0; 32 << 10]).await.unwrap();
+            // This byte arrives while the reader still expects many.
+            client.write_all(&[2]).await.unwrap();
+            accepted.expect_bytes(0);
+            let mut received = vec![accepted.read_u8().await.unwrap()];
+            accepted.expect_bytes(1 << 20);
+            client.write_all(&[3]).await.unwrap();
+            drop(client);
+            accepted.read_to_end(&mut received).await.unwrap();
+            received
+        });
+        assert_eq!(received.unwrap(), [2, 3]);
     }
 
     #[test]
@@ -239,7 +285,7 @@ mod tests {
             let ends = [client.unwrap(), listener.accept().await.unwrap().0];
             (
                 sockopt::tcp_congestion(&listener.0).unwrap(),
-                ends.map(|it| sockopt::tcp_congestion(&it.0).unwrap()),
+                ends.map(|it| sockopt::tcp_congestion(&it.socket).unwrap()),
             )
         })
         .unwrap();
@@ -259,8 +305,11 @@ mod tests {
                 .unwrap();
             let _client = RealNet.connect(listener.local_addr().unwrap()).await;
             let (accepted, _) = listener.accept().await.unwrap();
-            let send = sockopt::socket_send_buffer_size(&accepted.0).unwrap();
-            (send, sockopt::socket_recv_buffer_size(&accepted.0).unwrap())
+            let send = sockopt::socket_send_buffer_size(&accepted.socket).unwrap();
+            (
+                send,
+                sockopt::socket_recv_buffer_size(&accepted.socket).unwrap(),
+            )
         });
         // Linux doubles a size, for its own bookkeeping.
         assert!(matches!(

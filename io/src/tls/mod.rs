@@ -13,6 +13,7 @@ mod names;
 mod pbe;
 mod pem;
 mod pkcs12;
+mod read_ahead;
 mod renewal;
 mod settings;
 mod signature;
@@ -37,7 +38,8 @@ use rustls::{
 };
 
 use self::{
-    admission::Admission, certificate::Certificate, identity::Identities, verifier::Verifier,
+    admission::Admission, certificate::Certificate, identity::Identities, read_ahead::ReadAhead,
+    verifier::Verifier,
 };
 pub use self::{
     settings::{ClientAuth, TlsFiles, TlsSettings},
@@ -197,7 +199,7 @@ impl Tls {
         let server = self.context().server.as_ref().map(|it| Arc::clone(&it.0));
         let server = server.ok_or_else(|| HandshakeError::Rejected("no key store".into()))?;
         let stream = tokio_rustls::TlsAcceptor::from(server)
-            .accept(stream)
+            .accept(ReadAhead::new(stream))
             .await?;
         let presented = stream
             .get_ref()
@@ -224,7 +226,10 @@ impl Tls {
         let admission = Admission::begin(self, Some(name.clone()))?;
         let connector = tokio_rustls::TlsConnector::from(Arc::clone(&self.context().client));
         Ok(Transport::tls(
-            connector.connect(name, stream).await?.into(),
+            connector
+                .connect(name, ReadAhead::new(stream))
+                .await?
+                .into(),
             admission,
         ))
     }

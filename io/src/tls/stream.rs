@@ -11,8 +11,11 @@ use rustls::{CertificateError, Error};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
-use super::admission::Admission;
+use super::{admission::Admission, read_ahead::ReadAhead};
 use crate::{Stream, range::FileRange};
+
+/// The most plaintext in one TLS record.
+const RECORD_BYTES_MAX: usize = 16 << 10;
 
 /// A connection after its TLS handshake, or a plaintext one. With TLS, written bytes may stay
 /// buffered until a flush.
@@ -20,7 +23,7 @@ pub struct Transport<S>(Layer<S>);
 
 enum Layer<S> {
     Plaintext(S),
-    Tls(Box<(TlsStream<S>, Admission)>),
+    Tls(Box<(TlsStream<ReadAhead<S>>, Admission)>),
 }
 
 impl<S> Transport<S> {
@@ -29,7 +32,7 @@ impl<S> Transport<S> {
         Self(Layer::Plaintext(stream))
     }
 
-    pub(super) fn tls(stream: TlsStream<S>, admission: Admission) -> Self {
+    pub(super) fn tls(stream: TlsStream<ReadAhead<S>>, admission: Admission) -> Self {
         Self(Layer::Tls(Box::new((stream, admission))))
     }
 
@@ -41,7 +44,7 @@ impl<S> Transport<S> {
     fn socket(&self) -> &S {
         match &self.0 {
             Layer::Plaintext(stream) => stream,
-            Layer::Tls(tls) => tls.0.get_ref().0,
+            Layer::Tls(tls) => &tls.0.get_ref().0.socket,
         }
     }
 }
@@ -130,12 +133,23 @@ impl<S: Stream> Stream for Transport<S> {
         }
     }
 
+    fn expect_bytes(&mut self, bytes: usize) {
+        match &mut self.0 {
+            Layer::Plaintext(stream) => stream.expect_bytes(bytes),
+            // Some of the bytes may be in a record that is partly read.
+            Layer::Tls(tls) => {
+                let socket = &mut tls.0.get_mut().0.socket;
+                socket.expect_bytes(bytes.saturating_sub(RECORD_BYTES_MAX));
+            }
+        }
+    }
+
     fn reset(self) {
         match self.0 {
             Layer::Plaintext(stream) => stream.reset(),
             Layer::Tls(tls) => match tls.0 {
-                TlsStream::Client(stream) => stream.into_inner().0.reset(),
-                TlsStream::Server(stream) => stream.into_inner().0.reset(),
+                TlsStream::Client(stream) => stream.into_inner().0.socket.reset(),
+                TlsStream::Server(stream) => stream.into_inner().0.socket.reset(),
             },
         }
     }

@@ -8,8 +8,10 @@ use std::{
     ops::Range,
     os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd},
     path::Path,
+    sync::LazyLock,
 };
 
+use libc::{SO_RCVLOWAT, SOL_SOCKET};
 use rustix::{
     fs::{Advice, FallocateFlags, Mode, OFlags, fadvise, fallocate, fstatfs, sendfile, syncfs},
     io::Errno,
@@ -114,6 +116,17 @@ impl Os for Linux {
         }
     }
 
+    /// Older kernels may not wake the reader when the mark is lowered, or when the window is full.
+    fn wake_reader_at(&self, socket: BorrowedFd<'_>, bytes: usize) -> bool {
+        static IS_RELIABLE: LazyLock<bool> =
+            LazyLock::new(|| is_linux_5_8(rustix::system::uname().release()));
+        let (bytes, len) = (bytes as libc::c_int, size_of::<libc::c_int>() as _);
+        let (socket, value) = (socket.as_raw_fd(), (&raw const bytes).cast());
+        // SAFETY: `value` points to an integer of `len` bytes.
+        let set = || unsafe { libc::setsockopt(socket, SOL_SOCKET, SO_RCVLOWAT, value, len) };
+        *IS_RELIABLE && set() == 0
+    }
+
     fn create_event(&self) -> Option<OwnedFd> {
         // SAFETY: the call takes no pointer.
         let descriptor = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) };
@@ -141,7 +154,7 @@ impl Os for Linux {
 
     fn can_sync_file_system(&self, dir: &File) -> bool {
         fstatfs(dir).is_ok_and(|system| SYNCFS_FILE_SYSTEMS.contains(&system.f_type))
-            && syncfs_reports_errors(rustix::system::uname().release())
+            && is_linux_5_8(rustix::system::uname().release())
     }
 
     fn sync_file_system(&self, dir: &File) -> Result<()> {
@@ -186,8 +199,8 @@ impl Os for Linux {
     }
 }
 
-/// Whether `syncfs` reports write errors on this kernel, as it does since Linux 5.8.
-fn syncfs_reports_errors(release: &std::ffi::CStr) -> bool {
+/// Whether the kernel is Linux 5.8 or later, in which `syncfs` reports write errors.
+fn is_linux_5_8(release: &std::ffi::CStr) -> bool {
     let release = release.to_string_lossy();
     let mut numbers = release
         .split(|c: char| !c.is_ascii_digit())
@@ -209,7 +222,7 @@ mod tests {
             (c"4.19.0", false),
             (c"", false),
         ] {
-            assert_eq!(syncfs_reports_errors(release), expected, "{release:?}");
+            assert_eq!(is_linux_5_8(release), expected, "{release:?}");
         }
     }
 }

@@ -73,6 +73,11 @@ pub(super) trait Os: Sync {
     /// Stops the congestion control of `socket` from pacing its packets, if it does.
     fn stop_pacing(&self, _socket: BorrowedFd<'_>) {}
 
+    /// Makes `socket` readable only once it has `bytes`. Returns whether it has done that.
+    fn wake_reader_at(&self, _socket: BorrowedFd<'_>, _bytes: usize) -> bool {
+        false
+    }
+
     /// A counter that a poller reports as readable after each write to it.
     fn create_event(&self) -> Option<OwnedFd> {
         None

@@ -507,7 +507,10 @@ impl<I: Io, S: Stream> Connection<I, S> {
         }
         let allowed = self.allowed();
         match self.frames.poll_read(&mut self.stream, allowed, cx) {
-            Poll::Pending => Ok(false),
+            Poll::Pending => {
+                self.stream.expect_bytes(self.awaited_bytes());
+                Ok(false)
+            }
             Poll::Ready(Err(error)) => Err(error.into()),
             Poll::Ready(Ok(0)) => {
                 self.read_ended = true;

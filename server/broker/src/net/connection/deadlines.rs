@@ -92,6 +92,17 @@ impl<I: Io, S: Stream> Connection<I, S> {
         (idle.min(next_check), CloseReason::Idle)
     }
 
+    /// The bytes that a partly received frame lacks, and that need not be read one packet at a time.
+    /// None if the client must show progress so often that it could then seem stalled.
+    pub(super) fn awaited_bytes(&self) -> usize {
+        match self.frames.buffered() {
+            Ok(Buffered::Part { len }) if self.idle_max >= FRAME_STALL_TIMEOUT => {
+                len + size_of::<u32>() - self.frames.len()
+            }
+            _ => 0,
+        }
+    }
+
     /// The deadline for the whole of a partly received frame, however slowly its bytes arrive.
     fn frame_deadline(&self) -> Instant {
         let len = match self.frames.buffered() {
