@@ -13,7 +13,7 @@
 //!   others, and that the consumers read them to the end.
 //! * A report for a partition of the offsets topic also ends the checks of groups.
 //! * Damage to any other file can affect every partition. A truncation then exempts the records
-//!   from its offset on, and a report without a partition exempts all.
+//!   from its offset on, and a report without a partition exempts all from the time of the damage.
 //! * A corrupt record (bytes that no producer wrote, under a valid checksum) is never exempt.
 //!   Neither are the other invariants in `NEVER_EXEMPT`, since record loss cannot explain their
 //!   violation.
@@ -54,8 +54,9 @@ const OF_MEMBERS: [&str; 2] = ["unconsumed_record", "spurious_rebalance"];
 /// The index of the event at which each partition was damaged, and the first damaged offset.
 type Scopes<'a> = BTreeMap<&'a TopicPartition, (usize, i64)>;
 
-/// The injected damage that the broker has reported. `None` if that may be anywhere.
-fn reported<'a>(work: &[&'a WorkloadEvent]) -> Option<Scopes<'a>> {
+/// The injected damage that the broker has reported. If that may be anywhere, the error is the
+/// index of the first damage.
+fn reported<'a>(work: &[&'a WorkloadEvent]) -> Result<Scopes<'a>, usize> {
     let (mut damaged, mut reported, mut unlocated) = (Scopes::new(), Vec::new(), Vec::new());
     for (index, event) in work.iter().enumerate() {
         let mut widen = |partition, since: usize, offset: i64| {
@@ -73,7 +74,9 @@ fn reported<'a>(work: &[&'a WorkloadEvent]) -> Option<Scopes<'a>> {
                 if partition.to_string() == METADATA_PARTITION_DIR => {}
             WorkloadEvent::DamageTold {
                 partition: None, ..
-            } if !unlocated.is_empty() => return None,
+            } if let Some(&first) = unlocated.first() => {
+                return Err(damaged.values().map(|it| it.0).fold(first, usize::min));
+            }
             WorkloadEvent::DamageTold {
                 partition: None, ..
             } => reported.extend(damaged.keys().copied()),
@@ -95,7 +98,7 @@ fn reported<'a>(work: &[&'a WorkloadEvent]) -> Option<Scopes<'a>> {
         }
     }
     damaged.retain(|partition, _| reported.contains(partition));
-    Some(damaged)
+    Ok(damaged)
 }
 
 /// The history that `invariant` judges. `None` if nothing is exempt.
@@ -103,8 +106,11 @@ pub(super) fn without_exempt_events<'a>(
     history: &History<'a>,
     invariant: &str,
 ) -> Option<History<'a>> {
-    let Some(scopes) = reported(&history.work) else {
-        return Some(History::new([]));
+    let scopes = match reported(&history.work) {
+        Ok(scopes) => scopes,
+        Err(first_damage) => {
+            return Some(History::new(history.work[..first_damage].iter().copied()));
+        }
     };
     let first_damage = scopes.values().map(|it| it.0).min()?;
     let needs_offsets = OF_GROUPS.contains(&invariant) || OF_MEMBERS.contains(&invariant);
@@ -224,6 +230,15 @@ mod tests {
         assert_eq!(before(vec![acknowledged(0, 0)]), ["lost_write"]);
         assert_eq!(before(stuck()), ["stuck_operation"]);
         assert!(violated([damage.clone(), stuck()].concat(), log(&[])).is_empty());
+    }
+
+    #[test]
+    fn report_without_a_partition_excuses_no_earlier_operation() {
+        let stuck = || vec![WorkloadEvent::Stuck(String::new())];
+        let damage = || vec![damaged(), reported(None)];
+        let found = violated([stuck(), damage()].concat(), log(&[]));
+        assert_eq!(found, ["stuck_operation"]);
+        assert!(violated([damage(), stuck()].concat(), log(&[])).is_empty());
     }
 
     #[test]

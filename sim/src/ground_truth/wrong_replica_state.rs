@@ -43,6 +43,13 @@ impl GroundTruth {
         replica.filter(Handle::is_online)?.offsets_if_open()
     }
 
+    /// A replica's log start offset across both tiers, if it knows that.
+    pub(crate) fn earliest_on(&self, id: i32, topic: &str, index: i32) -> Option<i64> {
+        let storage = &self.cluster.running(id)?.storage;
+        let replica = storage.get(&TopicPartition::new(topic, index))?;
+        replica.earliest_offset()
+    }
+
     /// The partition epoch on a running broker that neither has a replica nor is assigned one.
     pub(crate) fn epoch_without_replica(&self, id: i32, topic: &str, index: i32) -> Option<i32> {
         let broker = self.cluster.running(id)?;

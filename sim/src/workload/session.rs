@@ -84,6 +84,14 @@ pub async fn read(
     }
 }
 
+/// What a replica would respond to a fetch.
+struct Served {
+    leader_epoch: i32,
+    high_watermark: i64,
+    /// The log start offset across both tiers, or -1 while it is unknown.
+    earliest: i64,
+}
+
 struct SessionConsumer {
     io: SimIo,
     raw: RawClient,
@@ -233,35 +241,46 @@ impl SessionConsumer {
         }
     }
 
-    /// The leader epoch and the high watermark of each replica on the session's broker.
-    fn offsets_of_broker(&self) -> BTreeMap<TopicPartition, (i32, i64)> {
+    /// The state of each replica on the session's broker.
+    fn offsets_of_broker(&self) -> BTreeMap<TopicPartition, Served> {
+        let id = self.raw.current_broker();
         let of = |partition: &TopicPartition| {
-            let offsets = ground_truth::with(|it| {
-                it.offsets_on(
-                    self.raw.current_broker(),
-                    partition.name(),
-                    partition.partition,
-                )
-            })??;
-            Some((
-                partition.clone(),
-                (offsets.leader_epoch, offsets.high_watermark),
-            ))
+            let (topic, index) = (partition.name(), partition.partition);
+            let offsets = ground_truth::with(|it| it.offsets_on(id, topic, index))??;
+            let earliest = ground_truth::with(|it| it.earliest_on(id, topic, index))?;
+            let served = Served {
+                leader_epoch: offsets.leader_epoch,
+                high_watermark: offsets.high_watermark,
+                earliest: earliest.unwrap_or(-1),
+            };
+            Some((partition.clone(), served))
         };
         self.positions.keys().filter_map(of).collect()
     }
 
     /// After a response, the consumer knows at least what its broker knew at the request.
-    fn check_freshness(&self, before: &BTreeMap<TopicPartition, (i32, i64)>) {
+    fn check_freshness(&self, before: &BTreeMap<TopicPartition, Served>) {
         for (partition, after) in self.offsets_of_broker() {
-            if let (Some((known, _)), Some(&(epoch, actual))) =
-                (self.known.get(&partition), before.get(&partition))
-                && epoch == after.0
-            {
+            let before = before.get(&partition);
+            let before = before.filter(|it| it.leader_epoch == after.leader_epoch);
+            let Some((&(high_watermark, start), before)) = self.known.get(&partition).zip(before)
+            else {
+                continue;
+            };
+            let least_high_watermark = before.high_watermark.min(after.high_watermark);
+            for (name, known, actual) in [
+                ("high watermark", high_watermark, least_high_watermark),
+                (
+                    "log start offset",
+                    start,
+                    before.earliest.min(after.earliest),
+                ),
+            ] {
                 comparisons::count(STALE);
-                if *known < actual.min(after.1) {
+                // A broker that lacks the manifest responds with a log start offset of -1.
+                if (0..actual).contains(&known) {
                     let detail = format!(
-                        "a fetch session has high watermark {known} for {partition}; broker {} had {actual} at the request",
+                        "a fetch session has {name} {known} for {partition}; broker {} had {actual} at the request",
                         self.raw.current_broker()
                     );
                     self.recorder.violation(self.node, STALE, detail);
