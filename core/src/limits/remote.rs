@@ -2,12 +2,12 @@
 
 use crate::time::Duration;
 
-/// The unit of a read from the store. It takes about as long to transfer as to request.
-pub const REMOTE_CHUNK_BYTES: usize = 4 << 20;
+/// The unit of a read from the store. It takes at least as long to transfer as to request.
+pub const REMOTE_CHUNK_BYTES: usize = 8 << 20;
 
 /// The default of `ottla.remote.cache.bytes`: the read-ahead of three partitions, or one chunk for
 /// each of 32.
-pub const REMOTE_CACHE_BYTES: u64 = 128 << 20;
+pub const REMOTE_CACHE_BYTES: u64 = 256 << 20;
 
 /// A request to the store that takes longer is abandoned. It transfers at most 8 MiB. Transfers
 /// that share the link get a multiple of this.
