@@ -339,6 +339,13 @@ impl BrokerConfig {
                  using {FRAME_BYTES_MAX}"
             ));
         }
+        for key in ["socket.send.buffer.bytes", "socket.receive.buffer.bytes"] {
+            if let size @ (..=-2 | 0) = self.get_i64(key) {
+                warnings.push(format!(
+                    "{key}={size} is neither a size nor -1: the operating system chooses the size"
+                ));
+            }
+        }
         warnings
     }
 

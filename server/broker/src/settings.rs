@@ -257,14 +257,18 @@ mod tests {
 
     #[test]
     fn socket_buffer_has_a_size_only_if_the_file_gives_one() {
-        for (value, expected) in [
-            (None, None),
-            (Some(-1), None),
-            (Some(102_400), Some(102_400)),
+        for (value, expected, warnings) in [
+            (None, None, 0),
+            (Some(-1), None, 0),
+            (Some(-2), None, 1),
+            (Some(0), None, 1),
+            (Some(102_400), Some(102_400), 0),
         ] {
             let overrides =
                 Vec::from_iter(value.map(|it| format!("socket.send.buffer.bytes={it}")));
-            let settings = NetSettings::new(&BrokerConfig::single_node(&overrides).unwrap());
+            let config = BrokerConfig::single_node(&overrides).unwrap();
+            let settings = NetSettings::new(&config);
+            assert_eq!(config.warnings().len(), warnings);
             assert_eq!(settings.socket_send_buffer_bytes, expected);
             assert_eq!(settings.socket_receive_buffer_bytes, None);
         }

@@ -138,7 +138,12 @@ async fn serve(
     };
     info!("shutting down");
     systemd::notify("STOPPING=1");
+    let broker = std::sync::Arc::clone(running.broker());
     running.shutdown().await;
+    if broker.storage.has_failed_shutdown() {
+        error!("shut down, but not cleanly; the next start recovers the logs");
+        return ExitCode::FAILURE;
+    }
     info!("shut down");
     code
 }

@@ -165,6 +165,7 @@ struct Shared<I: Io> {
     me: Weak<Self>,
     /// Set at shutdown, so that the final checkpoints are not overwritten.
     closed: AtomicBool,
+    has_failed_shutdown: AtomicBool,
     /// Held while a partition directory is created, renamed or removed.
     partition_locks: partition_locks::PartitionLocks,
     moves: Moves,
@@ -582,11 +583,18 @@ impl<I: Io> Storage<I> {
             };
             if let Err(error) = marked {
                 tracing::error!(path = %directory.path.display(), %error, "failed to shut down the log directory cleanly");
+                (self.shared.has_failed_shutdown).store(true, Ordering::Relaxed);
             }
         }
         self.shared.recorder.stop(&self.shared.io).await;
         // Unlock last: a partition's task may have used its files until now.
         self.shared.directories.iter().for_each(Directory::unlock);
+    }
+
+    /// Whether a log directory has failed to write its checkpoints or its marker at shutdown.
+    #[must_use]
+    pub fn has_failed_shutdown(&self) -> bool {
+        self.shared.has_failed_shutdown.load(Ordering::Relaxed)
     }
 
     /// Waits for partitions that are being reopened. After a leader handover, this broker truncates

@@ -95,6 +95,7 @@ impl<I: Io> Storage<I> {
             verifications: Default::default(),
             me: Weak::clone(me),
             closed: AtomicBool::new(false),
+            has_failed_shutdown: AtomicBool::new(false),
             partition_locks: PartitionLocks::default(),
             moves: Moves::default(),
             placement: Default::default(),
