@@ -1,12 +1,17 @@
 """An S3 server with the bucket `bench`, for the benchmark. It ends with its standard input.
 
+A real bucket uses neither the broker's device nor its processors. So this server keeps its objects in
+memory, if there is enough, and has the lowest priority.
+
 It prints one line for each line of input:
   environment   the variables that give a broker access
   download      the bytes per second of a parallel download of all large objects
 """
 
+import pathlib
 import shutil
 import sys
+import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -15,6 +20,7 @@ from s3_server import S3Server
 
 FIRST_PORT = 12_500
 THREADS, PIECE_BYTES = 8, 8 << 20
+MEMORY, MEMORY_BYTES_MIN = pathlib.Path("/dev/shm"), 10 << 30
 
 
 def download(server: S3Server) -> float:
@@ -33,9 +39,11 @@ def download(server: S3Server) -> float:
 
 
 def main() -> None:
-    folder = INSTALLED / "bench-bucket"
-    shutil.rmtree(folder, ignore_errors=True)
-    server = S3Server(folder, FIRST_PORT)
+    fits = MEMORY.is_dir() and shutil.disk_usage(MEMORY).free >= MEMORY_BYTES_MIN
+    if not fits:
+        print(f"warning: {MEMORY} is too small, so the bucket shares the broker's device", file=sys.stderr)
+    folder = pathlib.Path(tempfile.mkdtemp(prefix="ottla-bucket-", dir=MEMORY if fits else INSTALLED))
+    server = S3Server(folder / "s3", FIRST_PORT, niceness=19)
     try:
         server.create_bucket("bench")
         for line in sys.stdin:

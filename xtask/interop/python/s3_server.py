@@ -14,7 +14,7 @@ KEY, SECRET, REGION = "dummy-key", "dummy-secret", "eu-north-1"
 
 
 class S3Server:
-    def __init__(self, folder: pathlib.Path, first_port: int) -> None:
+    def __init__(self, folder: pathlib.Path, first_port: int, niceness: int = 0) -> None:
         folder.mkdir(parents=True)
         self.folder, self.ports = folder, free_ports(8, first_port)
         self.endpoint = f"127.0.0.1:{self.ports[0]}"
@@ -23,8 +23,8 @@ class S3Server:
         self.files = fs.S3FileSystem(access_key=KEY, secret_key=SECRET, region=REGION, endpoint_override=self.endpoint, scheme="http", allow_bucket_creation=True)
         services = ["s3", "master", "volume", "filer"]
         names = [f"{service}.port{suffix}" for suffix in ("", ".grpc") for service in services]
-        words = [WEED, "server", "-s3", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-s3.port.iceberg=0", "-volume.max=100",
-                 "-master.volumeSizeLimitMB=1024", f"-dir={folder}", f"-s3.config={folder / 's3.json'}"]
+        words = ["nice", f"-n{niceness}", WEED, "server", "-s3", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-s3.port.iceberg=0",
+                 "-volume.max=100", "-master.volumeSizeLimitMB=1024", f"-dir={folder}", f"-s3.config={folder / 's3.json'}"]
         with (folder / "log").open("ab") as log:
             self.process = subprocess.Popen([*words, *(f"-{name}={port}" for name, port in zip(names, self.ports, strict=True))], cwd=folder, stdout=log, stderr=log)
 
