@@ -30,11 +30,16 @@ use crate::{
 /// Leaves space for the deltas of all plausible timestamps.
 const HORIZON_MAX: i64 = 1 << 62;
 
+/// The delete horizon of a tombstone or marker whose time starts at `start`.
+pub(super) fn horizon_after(start: Timestamp, retention_ms: i64) -> i64 {
+    start.0.saturating_add(retention_ms).min(HORIZON_MAX)
+}
+
 #[derive(Debug)]
 pub(super) struct Filter {
     now: Timestamp,
     /// The delete horizon that this pass sets.
-    horizon: i64,
+    pub(super) horizon: i64,
     first_dirty: i64,
     /// Tombstones and markers from this offset on stay, because a follower may still need them.
     removable: i64,
@@ -62,10 +67,9 @@ impl Filter {
         let producers = || log.producers.iter();
         let batches = producers().flat_map(|(_, entry)| entry.batches());
         let without_batches = producers().filter(|(_, entry)| entry.batches().is_empty());
-        let retention = log.config.compaction.delete_retention_ms;
         Self {
             now,
-            horizon: now.0.saturating_add(retention).min(HORIZON_MAX),
+            horizon: horizon_after(now, log.config.compaction.delete_retention_ms),
             first_dirty: log.cleaned.first_dirty,
             removable,
             map: KeyMap::new(map_bytes, log.seed),

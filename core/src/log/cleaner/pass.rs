@@ -127,6 +127,16 @@ impl Pass {
         }
     }
 
+    /// Counts new delete horizons from `stamp`, the time for [something that will
+    /// expire](crate::expiry). The pass's own time can be earlier, and later catch up in one step.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stamped_at(mut self, stamp: Timestamp) -> Self {
+        let retention = self.config.compaction.delete_retention_ms;
+        self.filter.horizon = super::filter::horizon_after(stamp, retention);
+        self
+    }
+
     /// Makes this a pass that changes no file, and finds the earliest delete horizon.
     pub(super) fn only_find_horizons(&mut self) {
         let first_dirty = self.result.progress.first_dirty;

@@ -211,7 +211,8 @@ impl<I: Io> Job<I> {
     async fn clean(&mut self) -> Result<Cleaned, PassError> {
         let (io, settings) = (self.hosted.io.clone(), self.cleaner.scheduler().settings);
         let plan = |it: &ottla_core::partition::Partition| {
-            it.plan_cleaning(io.expiry_now().wall, &settings)
+            let pass = it.plan_cleaning(io.expiry_now().wall, &settings)?;
+            Some(pass.stamped_at(io.stamp_now().wall))
         };
         let planned = self.hosted.state().partition().and_then(plan);
         let (mut pass, mut read) = (Box::new(planned.ok_or(PassError::Interrupted)?), None);
