@@ -197,7 +197,8 @@ impl TransactionShard {
             .iter()
             .filter(|(_, it)| it.status == Status::Ongoing || it.status.is_prepared());
         for id in open.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
-            self.on_new_state(now, &id);
+            let age_ms = now.wall.0.saturating_sub(self.ids[&id].started.0);
+            self.on_new_state(now, &id, age_ms);
             self.advance(now, &id, out);
         }
     }
@@ -441,13 +442,14 @@ impl TransactionShard {
             (Ok(_), None) => drop(self.ids.remove(&id)),
             (Ok(_), Some(state)) => {
                 self.ids.insert(id.clone(), state);
-                self.on_new_state(now, &id);
+                self.on_new_state(now, &id, 0);
             }
         }
         self.advance(now, &id, out);
     }
 
-    fn on_new_state(&mut self, now: Now, id: &Str) {
+    /// Only a loaded transaction has an age. The wall clock must not shorten one that begins here.
+    fn on_new_state(&mut self, now: Now, id: &Str, age_ms: i64) {
         let (Some(state), work) = (self.ids.get(id), self.work.entry(id.clone()).or_default())
         else {
             return;
@@ -455,7 +457,7 @@ impl TransactionShard {
         work.retry = None;
         if state.status == Status::Ongoing {
             let timeout = i64::from(state.timeout_ms).max(0);
-            let remaining = timeout - now.wall.0.saturating_sub(state.started.0).clamp(0, timeout);
+            let remaining = timeout - age_ms.clamp(0, timeout);
             work.times_out_at.get_or_insert(
                 now.monotonic
                     .after(Duration::from_millis(remaining.cast_unsigned())),

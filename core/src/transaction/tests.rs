@@ -398,6 +398,21 @@ fn transaction_times_out_even_if_the_new_coordinators_clock_is_behind() {
 }
 
 #[test]
+fn clock_that_jumps_during_a_transactions_first_append_does_not_shorten_it() {
+    let mut world = World::new(1, 0);
+    let producer = world.call(init(None)).unwrap();
+    world.send(add(producer, 0, 1));
+    world.now.wall.0 += 3_600_000;
+    world.run();
+    world.pass(TIMEOUT - Duration::from_secs(1));
+    world.run();
+    assert_eq!(world.status(), Some(Status::Ongoing));
+    world.pass(CONFIG.timeout_check_interval);
+    world.run();
+    assert_eq!(world.status(), Some(Status::CompleteAbort));
+}
+
+#[test]
 fn markers_are_retried_until_written_or_their_topic_is_known_to_be_deleted() {
     let (mut world, producer) = World::ongoing(2, 0);
     world.send(end(producer, true, 2));
