@@ -54,6 +54,10 @@ impl Partition {
         marks::WRITE_TAKEN_BACK.reach();
         self.abandon_swap(SwapOutcome::Rejected, out);
         self.retention_roll_pending = None;
+        if self.durability.is_deleting() {
+            // The summaries still name those segments, which would then look lost.
+            self.log.discard_summaries(&mut self.effects);
+        }
         let epochs_unwritten = self.durability.on_disk_full(&mut self.effects);
         let epochs_changed = self.log.undo_unwritten(&mut self.effects);
         // The current leader epoch may have started after the rolled-back records.

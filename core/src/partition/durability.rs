@@ -158,6 +158,11 @@ impl Durability {
             .extend(deletions.map(|(id, effect)| (id, effect.clone())));
     }
 
+    /// Whether retention has decided on a deletion that is not complete.
+    pub(super) fn is_deleting(&self) -> bool {
+        !self.deleting.is_empty()
+    }
+
     pub(super) fn mark_unsynced_from(&mut self, offset: i64) {
         self.synced_end = self.synced_end.min(offset);
     }

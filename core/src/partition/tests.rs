@@ -293,8 +293,14 @@ fn retention_deletions_are_reissued_after_a_disk_full_failure() {
     world.change(Some(true));
     assert!(world.partition.is_online());
     assert_eq!(deletions(&world)[..expected.len()], expected);
-    let (_, first) = world.queue.front().unwrap();
-    assert!(matches!(first, Effect::Delete(_)), "space is freed first");
+    // Only the summaries, which would report the segments as lost, go before space is freed.
+    let first = Vec::from_iter(world.queue.iter().take(3).map(|it| it.1.clone()));
+    let file = FileName::Summaries;
+    assert_eq!(
+        first[..2],
+        [Effect::Truncate { file, len: 0 }, Effect::Sync(file)]
+    );
+    assert!(matches!(first[2], Effect::Delete(_)));
     assert!(world.queue.iter().any(|(_, e)| *e == Effect::SyncDir));
     world.run_until_idle();
     world.append(Acks::All);

@@ -206,6 +206,14 @@ impl Log {
         }
     }
 
+    /// Empties the summary file, which needs no disk space. The next retention check rewrites it.
+    pub(crate) fn discard_summaries(&mut self, out: &mut Vec<Effect>) {
+        self.undo.iter_mut().for_each(|it| it.summaries = 0);
+        // After a failed rewrite, the file has more entries than the log counts.
+        (self.summaries, self.summaries_missing) = (u64::MAX, true);
+        self.truncate_summaries(0, out);
+    }
+
     /// The summaries of the sealed segments.
     pub(super) fn sealed_summaries(&self) -> Vec<SegmentSummary> {
         let sealed = self.segments.iter().rev().skip(1).rev();
