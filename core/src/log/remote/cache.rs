@@ -158,6 +158,8 @@ struct Entry {
     used_at: Instant,
     /// Whether the last reader has reached its end.
     is_finished: bool,
+    /// No fetch has asked for it yet, so it gives way to a piece for which one waits.
+    is_read_ahead: bool,
     has_chunk: bool,
 }
 
@@ -323,9 +325,16 @@ impl RemoteCache {
                 _ if segment.chunks <= 1 => 1,
                 Some(Ok(head)) => {
                     let numbers = (head.index.chunk_of(from)..head.index.chunks.len()).take(left);
-                    let load =
-                        |number| self.get(now, index.clone().of_chunk(&head.index, number), true);
-                    numbers.map(load).count()
+                    for number in numbers.clone() {
+                        let load = index.clone().of_chunk(&head.index, number);
+                        let key = load.key;
+                        self.get(now, load, true);
+                        // A later, smaller chunk would take the space that this one needs first.
+                        if !self.entries.contains_key(&key) {
+                            return;
+                        }
+                    }
+                    numbers.len()
                 }
                 _ => left,
             };
@@ -357,6 +366,7 @@ impl RemoteCache {
             }) => self.remove(load.key),
             Some(entry) => {
                 (entry.used_at, entry.is_finished) = (now, false);
+                entry.is_read_ahead &= is_read_ahead;
                 return entry.result.clone();
             }
             None => {}
@@ -371,7 +381,7 @@ impl RemoteCache {
         // A small cache must not be blocked by indexes that all wait for their chunks.
         let has_no_chunk = |it: &Self| it.entries.values().all(|it| !it.has_chunk);
         if self.loading < loads_max
-            && (self.evict_to(now, capacity.checked_sub(bytes))
+            && (self.evict_to(now, capacity.checked_sub(bytes), !is_read_ahead)
                 || !is_read_ahead && has_no_chunk(self))
         {
             let entry = Entry {
@@ -379,6 +389,7 @@ impl RemoteCache {
                 bytes,
                 used_at: now,
                 is_finished: false,
+                is_read_ahead,
                 has_chunk: load.key.2.is_some() || load.segment.chunks == 1,
             };
             self.entries.insert(load.key, entry);
@@ -389,14 +400,15 @@ impl RemoteCache {
     }
 
     /// Evicts pieces until at most `limit` bytes are left. Returns whether that has succeeded.
-    fn evict_to(&mut self, now: Instant, limit: Option<u64>) -> bool {
+    fn evict_to(&mut self, now: Instant, limit: Option<u64>, is_awaited: bool) -> bool {
         while Some(self.bytes) > limit {
             let is_unneeded =
                 |it: &Entry| it.is_finished || now.since(it.used_at) > REMOTE_CACHE_PROTECTION;
             let candidates = self
                 .entries
                 .iter()
-                .filter(|(_, it)| it.result.is_some() && is_unneeded(it));
+                .filter(|(_, it)| it.result.is_some())
+                .filter(|(_, it)| is_unneeded(it) || is_awaited && it.is_read_ahead);
             let Some((key, _)) = candidates.min_by_key(|(_, it)| (!it.is_finished, it.used_at))
             else {
                 return false;

@@ -440,6 +440,21 @@ fn cache_stays_within_its_capacity_during_a_sequential_read() {
 }
 
 #[test]
+fn fetch_does_not_wait_for_the_space_of_a_read_ahead() {
+    let mut store = uploaded(&filled(4));
+    let (manifest, now) = (Arc::new(store.manifest()), Instant::default());
+    let elsewhere = manifest.segments()[2].offsets().start;
+    for last in manifest.segments()[0].offsets() {
+        // The least space for two segments' indexes and a chunk of each.
+        let mut cache = RemoteCache::new(4 * crate::limits::REMOTE_CACHE_ENTRY_BYTES_MIN);
+        cache.set_loads_max(10);
+        for offset in (0..=last).chain([elsewhere]) {
+            store.fetch(&mut cache, now, &manifest, offset).unwrap();
+        }
+    }
+}
+
+#[test]
 fn fetch_costs_two_requests_and_a_segment_under_256_bytes_however_many_there_are() {
     let mut store = uploaded(&filled(2));
     let first = store.manifest().segments()[0];
