@@ -394,6 +394,13 @@ impl GroundTruth {
             .any(|(name, it)| name == dir && !it.eligible_leader_replicas.is_empty())
     }
 
+    /// Whether broker `id` was the last leader of the leaderless partition in this directory.
+    pub(crate) fn was_last_leader(&self, dir: &str, id: i32) -> bool {
+        let mut partitions = self.partitions.values();
+        partitions
+            .any(|(name, it)| name == dir && (it.last_known_elr.contains(&id) || it.is_in_sync(id)))
+    }
+
     /// Whether it is correct that the partition in this directory waits for an unclean election:
     /// a replaced disk had a replica, and no other replica is in the ISR or the ELR.
     pub(crate) fn needs_unclean_election(&self, dir: &str) -> bool {

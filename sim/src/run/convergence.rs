@@ -267,6 +267,7 @@ impl Harness {
     /// replaced before the last leader's epoch. If that one's disk were an older copy, they could
     /// be committed.
     /// A restored member of the ISR suffices alone, because nothing shows which disk is the copy.
+    /// So does the last leader, because an older copy may be of a follower that had fetched them.
     fn has_undecidable_tail(&self, dir: &str, partition: &Partition) -> bool {
         if ground_truth::with(|it| it.has_eligible_replica(dir)) != Some(false) {
             return false;
@@ -292,6 +293,7 @@ impl Harness {
         let tails = Vec::from_iter(partition.replicas.iter().filter_map(last_epoch));
         let is_restored =
             |id| ground_truth::with(|it| it.is_mishandled_member(dir, id)) == Some(true);
+        let has_led = |id| ground_truth::with(|it| it.was_last_leader(dir, id)) == Some(true);
         let lost = partition.offline.iter().filter(|it| is_restored(**it));
         let whole = partition.replicas.len() - lost.count();
         tails.iter().any(|(epoch, offsets, _)| {
@@ -300,7 +302,7 @@ impl Harness {
                 .filter(|it| it.0 < *epoch && it.1.end > offsets.start);
             epoch + 1 < partition.leader_epoch
                 && (holders.clone().count() > usize::from(whole > 2)
-                    || holders.any(|it| is_restored(it.2)))
+                    || holders.any(|it| is_restored(it.2) || has_led(it.2)))
         })
     }
 

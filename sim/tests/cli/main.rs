@@ -348,7 +348,11 @@ fn quorum_is_checked_although_a_checkpoint_is_damaged() {
 #[test]
 fn election_after_an_undecidable_recovery_loses_nothing() {
     let dir = TestDir::new("undecidable");
-    let scenario = include_str!("../fixtures/restored-member-diverges.toml");
-    let (status, text) = dir.sim(&["run", &dir.file("restored.toml", scenario)]);
-    assert_eq!(status, Some(0), "{text}");
+    for scenario in [
+        include_str!("../fixtures/restored-member-diverges.toml"),
+        include_str!("../fixtures/last-leader-diverges.toml"),
+    ] {
+        let (status, text) = dir.sim(&["run", &dir.file("diverged.toml", scenario)]);
+        assert_eq!(status, Some(0), "{text}");
+    }
 }
