@@ -87,4 +87,10 @@ pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static {
     /// Called after a read is pending, if the reader can do nothing before `_bytes` more have
     /// arrived. Until the next call, fewer may not wake it, but the end of the stream does.
     fn expect_bytes(&mut self, _bytes: usize) {}
+
+    /// Whether bytes have arrived since the last call that a read may not have returned, such as a
+    /// part of a TLS record.
+    fn take_progress(&mut self) -> bool {
+        false
+    }
 }

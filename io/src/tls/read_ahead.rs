@@ -17,13 +17,18 @@ const READ_BYTES: usize = 64 << 10;
 /// A socket with the bytes that were read ahead. It holds no buffer while it has none of them.
 pub(super) struct ReadAhead<S> {
     pub(super) socket: S,
+    /// Set by each read that returns bytes.
+    pub(super) has_progressed: bool,
     unread: BytesMut,
 }
 
 impl<S> ReadAhead<S> {
     pub(super) fn new(socket: S) -> Self {
-        let unread = BytesMut::new();
-        Self { socket, unread }
+        Self {
+            socket,
+            has_progressed: false,
+            unread: BytesMut::new(),
+        }
     }
 }
 
@@ -42,6 +47,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for ReadAhead<S> {
         let count = this.unread.len().min(buffer.remaining());
         buffer.put_slice(&this.unread[..count]);
         this.unread.advance(count);
+        this.has_progressed |= count > 0;
         if this.unread.is_empty() {
             this.unread = BytesMut::new();
         }

@@ -144,6 +144,13 @@ impl<S: Stream> Stream for Transport<S> {
         }
     }
 
+    fn take_progress(&mut self) -> bool {
+        match &mut self.0 {
+            Layer::Plaintext(stream) => stream.take_progress(),
+            Layer::Tls(tls) => std::mem::take(&mut tls.0.get_mut().0.has_progressed),
+        }
+    }
+
     fn reset(self) {
         match self.0 {
             Layer::Plaintext(stream) => stream.reset(),

@@ -450,6 +450,24 @@ fn idle_connection_is_closed() {
 }
 
 #[test]
+fn client_that_is_slow_to_read_its_responses_is_not_idle() {
+    with_broker(&["connections.max.idle.ms=2000"], |env| async move {
+        let mut stream = env.connect().await;
+        let request = frame(ApiKey::ApiVersions, 4, 1, &api_versions());
+        let (many, mut sent) = (request.repeat(200), 0);
+        // The broker reads no more requests once its responses have filled all buffers.
+        let pause = Duration::from_secs(3);
+        while let Some(written) = env.io.timeout(pause, stream.write_all(&many)).await {
+            written.unwrap();
+            sent += 1;
+        }
+        assert!(sent > 0);
+        assert_eq!(env.broker().metrics.connections.open.get(), 1);
+        env
+    });
+}
+
+#[test]
 fn shutdown_closes_connections_and_releases_the_log_dir() {
     let dir = tempfile::tempdir().unwrap();
     let settings = settings(dir.path(), &[]);

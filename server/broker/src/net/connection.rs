@@ -508,6 +508,9 @@ impl<I: Io, S: Stream> Connection<I, S> {
         let allowed = self.allowed();
         match self.frames.poll_read(&mut self.stream, allowed, cx) {
             Poll::Pending => {
+                if self.stream.take_progress() {
+                    self.last_activity = self.broker.io.now().monotonic;
+                }
                 self.stream.expect_bytes(self.awaited_bytes());
                 Ok(false)
             }

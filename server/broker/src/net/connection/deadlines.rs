@@ -69,7 +69,11 @@ impl<I: Io, S: Stream> Connection<I, S> {
             .iter()
             .any(|slot| matches!(slot.state, SlotState::InFlight(..)));
         let since = if is_busy { now } else { self.last_activity };
-        let idle = since.after(self.idle_max);
+        // A slow reader empties the kernel's buffer for seconds before the next write is possible.
+        let idle = match self.output.len() > 0 || self.needs_flush {
+            true => since.after(self.idle_max.max(RESPONSE_UNREAD_TIMEOUT)),
+            false => since.after(self.idle_max),
+        };
         if self.output.len() == 0 || idle <= now {
             return (idle, CloseReason::Idle);
         }
@@ -92,8 +96,8 @@ impl<I: Io, S: Stream> Connection<I, S> {
         (idle.min(next_check), CloseReason::Idle)
     }
 
-    /// The bytes that a partly received frame lacks, and that need not be read one packet at a time.
-    /// None if the client must show progress so often that it could then seem stalled.
+    /// The bytes that a partly received frame lacks, which need not be read packet by packet. None
+    /// if the client must show progress so often that it could then seem stalled.
     pub(super) fn awaited_bytes(&self) -> usize {
         match self.frames.buffered() {
             Ok(Buffered::Part { len }) if self.idle_max >= FRAME_STALL_TIMEOUT => {
