@@ -2,7 +2,7 @@
 //!
 //! A request that has timed out may still arrive. It could then depose a leader that relies on its
 //! lease again, or bring back a replica that has since been reported as lost. So each request names
-//! the controller's epoch and has a rising number. Once a request has succeeded, no earlier one can.
+//! the controller's epoch and has a rising number. After a success, no earlier one is accepted.
 //!
 //! Kafka's brokers do not number their requests, and its controllers ignore the field.
 

@@ -342,8 +342,8 @@ impl World {
 }
 
 fn is_intact(request: &[DirectoryData]) -> bool {
-    let partition = &request[0].topics[0].partitions[0];
-    !partition.unknown_tagged_fields.is_empty()
+    let mut partitions = request.iter().map(|it| &it.topics[0].partitions[0]);
+    partitions.any(|it| !it.unknown_tagged_fields.is_empty())
 }
 
 proptest! {
@@ -531,9 +531,11 @@ fn replica_that_vanishes_after_its_creation_is_not_intact() {
     world.absent = None;
     world.apply(Event::Timer);
     world.commit(Uuid::LOST_DIR, vec![PEER]);
+    world.apply(Event::Deliver);
     world.absent = Some(false);
     world.apply(Event::Propagate);
-    assert!(!is_intact(world.request.as_ref().unwrap()));
+    let request = world.request.unwrap();
+    assert!(request[0].id == Uuid::LOST_DIR && !is_intact(&request));
 }
 
 #[test]

@@ -71,11 +71,7 @@ impl<I: Io> Storage<I> {
             let journal = Arc::clone(&directory.journal);
             io.spawn("journal", journal.write_frames(io.clone()))
         };
-        let journal_writers = directories
-            .iter()
-            .map(write_frames)
-            .collect::<Vec<_>>()
-            .into();
+        let journal_writers = Vec::from_iter(directories.iter().map(write_frames)).into();
         let shared = Arc::new_cyclic(|me| Shared {
             journal_writers,
             confirmation: Default::default(),
