@@ -118,7 +118,8 @@ fn allows_unclean(image: &MetadataImage, scenario: &Scenario, topic: &str) -> bo
 }
 
 /// The leader epoch of the unclean election whose winner's records a replica has, or 0 if there was
-/// none. After such an election, that is known only of the new ISR.
+/// none. After such an election, that is known only of the new ISR and of its leaders. A leader
+/// that has just been deposed can still commit records.
 pub(super) fn history_of(
     losses: &Losses,
     partitions: &Partitions,
@@ -128,7 +129,7 @@ pub(super) fn history_of(
     let (dir, partition) = partitions.get(&(handle.topic_id(), handle.name().partition))?;
     losses.intact_since(dir).filter(|history| {
         *history == 0
-            || partition.is_in_sync(id)
+            || (partition.is_in_sync(id) || handle.maximal_isr().is_some())
                 && handle.is_online()
                 && handle
                     .offsets_if_open()

@@ -312,6 +312,14 @@ fn retention_of_a_tiered_log_is_checked_after_its_uploads() {
 }
 
 #[test]
+fn model_follows_a_deposed_leader_after_an_unclean_election() {
+    let dir = TestDir::new("deposed-leader");
+    let scenario = include_str!("../fixtures/deposed-leader-commits.toml");
+    let (status, text) = dir.sim(&["run", &dir.file("deposed.toml", scenario)]);
+    assert_eq!(status, Some(0), "{text}");
+}
+
+#[test]
 fn copier_joins_again_if_its_coordinator_lacks_the_upgrade() {
     let dir = TestDir::new("late-upgrade");
     let scenario = include_str!("../fixtures/coordinator-upgrades-last.toml");
