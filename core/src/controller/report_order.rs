@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn restarted_broker_counts_anew_and_its_earlier_process_changes_nothing() {
+    fn restarted_broker_has_new_numbers_and_its_earlier_process_changes_nothing() {
         let mut order = ReportOrder::new(EPOCH);
         let mut admits = |registered, broker_epoch, number| {
             let request = report((1, broker_epoch), Some((EPOCH, number)));
