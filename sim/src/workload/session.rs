@@ -268,17 +268,17 @@ impl SessionConsumer {
                 continue;
             };
             let least_high_watermark = before.high_watermark.min(after.high_watermark);
+            // A broker that lacks the manifest responds with a log start offset of -1.
+            let least_start = match start {
+                -1 => -1,
+                _ => before.earliest.min(after.earliest),
+            };
             for (name, known, actual) in [
                 ("high watermark", high_watermark, least_high_watermark),
-                (
-                    "log start offset",
-                    start,
-                    before.earliest.min(after.earliest),
-                ),
+                ("log start offset", start, least_start),
             ] {
                 comparisons::count(STALE);
-                // A broker that lacks the manifest responds with a log start offset of -1.
-                if (0..actual).contains(&known) {
+                if known < actual {
                     let detail = format!(
                         "a fetch session has {name} {known} for {partition}; broker {} had {actual} at the request",
                         self.raw.current_broker()
