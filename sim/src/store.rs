@@ -132,8 +132,8 @@ impl Bucket {
             self.state()
                 .history
                 .push((self.clock.now(), name.to_owned(), contents.is_some()));
-            objects.extend(contents.map(|it| (name.to_owned(), it)));
-            probes::observer(|it| it.on_manifest_restored(name));
+            objects.extend(contents.clone().map(|it| (name.to_owned(), it)));
+            probes::observer(|it| it.on_manifest_restored(name, contents.as_ref()));
         }
     }
 

@@ -242,8 +242,8 @@ impl Observer for GroundTruth {
         self.check_object(store, name, by);
     }
 
-    fn on_manifest_restored(&mut self, name: &str) {
-        self.note_restored_manifest(name);
+    fn on_manifest_restored(&mut self, name: &str, contents: Option<&Bytes>) {
+        self.note_restored_manifest(name, contents);
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use ottla_core::{
     log::remote::{Manifest, PartitionKey, RemoteSegment, names},
     metadata::MetadataImage,
@@ -69,6 +70,8 @@ struct TieredLog {
     is_restored: bool,
     /// The end of the remote log when that happened.
     restored_end: i64,
+    /// While it is restored, the leader epoch of the manifest in the store; -1 if there is none.
+    restored_epoch: i32,
     /// When each object was truncated from the remote log.
     truncated: BTreeMap<String, u64>,
     /// The segments that an operator has removed: the end offset, by node and base offset.
@@ -336,6 +339,12 @@ impl Tiers {
             _ => return Ok(()),
         };
         let epoch = log.manifest.as_ref().map_or(-1, Manifest::leader_epoch);
+        if log.is_restored && (log.restored_epoch..epoch).contains(&next.leader_epoch()) {
+            // The restore has brought back the version that an earlier leader's write expects. The
+            // store still has an outdated manifest, and the last one still says what must stay.
+            log.restored_epoch = next.leader_epoch();
+            return Ok(());
+        }
         if next.leader_epoch() < epoch {
             return Err(wrong(format!(
                 "the leader of epoch {} has replaced the manifest of epoch {epoch}",
@@ -484,9 +493,11 @@ impl GroundTruth {
             })
     }
 
-    /// An operator has replaced or deleted a manifest.
-    pub(super) fn note_restored_manifest(&mut self, name: &str) {
+    /// An operator has replaced a manifest with `contents`, or deleted it.
+    pub(super) fn note_restored_manifest(&mut self, name: &str, contents: Option<&Bytes>) {
         if let Some(log) = parse(name).and_then(|it| self.tiers.logs.get_mut(&it.0)) {
+            let restored = contents.and_then(|it| Manifest::decode(it).ok());
+            log.restored_epoch = restored.map_or(-1, |it| it.leader_epoch());
             (log.is_restored, log.restored_end) = (true, log.restored_end.max(log.remote_end()));
         }
     }

@@ -17,8 +17,8 @@ pub(crate) trait Observer: Any {
     /// A node has written or deleted an object, at this virtual time.
     fn on_object_changed(&mut self, store: &MemoryStore, name: &str, by: (NodeId, u64));
 
-    /// An operator has replaced or deleted a manifest.
-    fn on_manifest_restored(&mut self, name: &str);
+    /// An operator has replaced a manifest with `contents`, or deleted it.
+    fn on_manifest_restored(&mut self, name: &str, contents: Option<&Bytes>);
 }
 
 /// What has happened since the last check.

@@ -312,6 +312,14 @@ fn retention_of_a_tiered_log_is_checked_after_its_uploads() {
 }
 
 #[test]
+fn delayed_write_of_an_earlier_leader_may_replace_its_restored_manifest() {
+    let dir = TestDir::new("restored-manifest");
+    let scenario = include_str!("../fixtures/delayed-write-of-a-restored-manifest.toml");
+    let (status, text) = dir.sim(&["run", &dir.file("restored.toml", scenario)]);
+    assert_eq!(status, Some(0), "{text}");
+}
+
+#[test]
 fn model_follows_a_deposed_leader_after_an_unclean_election() {
     let dir = TestDir::new("deposed-leader");
     let scenario = include_str!("../fixtures/deposed-leader-commits.toml");
