@@ -167,7 +167,7 @@ impl Reserve {
         if self.is_released.swap(is_released, Ordering::AcqRel) != is_released {
             tracing::warn!(
                 path = %self.dir.display(), bytes = self.required_free,
-                "disk is low on space; accepting only metadata changes, such as deletions, until this many bytes are free"
+                "disk is low on space; accepting only metadata changes, such as deletions, until this many bytes are free. If they are, check for a lack of inodes or an exhausted quota"
             );
         }
         if *size == 0 {
