@@ -121,7 +121,8 @@ fn collect(folder: &Path, prefix: &str, files: &mut Vec<File>) {
 /// Finds forbidden words.
 fn by_line(file: &File, findings: &mut Vec<Finding>) {
     let is_rust = file.path.ends_with(".rs");
-    let in_core = file.path.starts_with("core/src") || file.path.starts_with("core/wire/src");
+    let pure = ["core/src", "core/balancer/src", "core/wire/src"];
+    let in_core = pure.iter().any(|dir| file.path.starts_with(dir));
     for (at, line) in file.text.lines().enumerate() {
         let mut find = |what: &str| {
             findings.push(Finding {
