@@ -27,8 +27,13 @@ use ottla_io::{Disk, File, Io, OpenMode};
 use tokio::sync::Notify;
 
 use super::{
-    directory::remove_if_exists, files::OpenFiles, fingerprints, journal::DirectoryJournal,
-    outbox::ReplicaOutbox, reserve::Reserves, tail::ActiveSegment,
+    directory::remove_if_exists,
+    files::{OpenFiles, Slot},
+    fingerprints,
+    journal::DirectoryJournal,
+    outbox::ReplicaOutbox,
+    reserve::Reserves,
+    tail::ActiveSegment,
 };
 
 /// The result of one effect, or of several that were merged.
@@ -350,7 +355,7 @@ async fn sync_all<I: Io>(location: &LogLocation<I>, syncs: Syncs) -> io::Result<
             SyncStep::Segment(segment) => location.sync_segment(segment).await?,
             SyncStep::File(name) => location.sync_file(name).await?,
             SyncStep::Directory => match location.begin_release() {
-                Release::Done => location.io.disk().sync_dir(&location.dir).await?,
+                Release::Done => location.sync_dir().await?,
                 _ => location.release_journal().await?,
             },
         }
@@ -360,18 +365,12 @@ async fn sync_all<I: Io>(location: &LogLocation<I>, syncs: Syncs) -> io::Result<
 
 /// Executes a single effect.
 pub(super) async fn perform<I: Io>(location: &LogLocation<I>, effect: Effect) -> io::Result<()> {
+    let _slot = match effect {
+        Effect::Create(_) | Effect::Truncate { .. } | Effect::Recut { .. } => location.slot().await,
+        _ => None,
+    };
     match effect {
-        Effect::Create(name) => {
-            // Create a new file instead of truncating: a reader may have the old one mapped.
-            location.files.forget(location.number, name);
-            match location.open(name, OpenMode::CreateNew).await {
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                created => return created.map(drop),
-            }
-            remove_if_exists(&location.io, &location.path(name)).await?;
-            location.files.forget(location.number, name);
-            location.open(name, OpenMode::Create).await.map(|_| ())
-        }
+        Effect::Create(name) => create(location, name).await,
         Effect::Write { file, at, pieces } => {
             if let FileName::ProducerSnapshot(offset) = file {
                 Box::pin(fingerprints::record(location, offset, &pieces)).await;
@@ -379,7 +378,7 @@ pub(super) async fn perform<I: Io>(location: &LogLocation<I>, effect: Effect) ->
             location.write(file, at, pieces).await
         }
         Effect::Sync(name) => location.sync_file(name).await,
-        Effect::SyncDir => location.io.disk().sync_dir(&location.dir).await,
+        Effect::SyncDir => location.sync_dir().await,
         Effect::Truncate { file, len } => match location.open(file, OpenMode::Read).await {
             Ok(opened) if opened.len().await? > len => {
                 // A cached mapping must not extend past the new end.
@@ -430,6 +429,18 @@ pub(super) async fn perform<I: Io>(location: &LogLocation<I>, effect: Effect) ->
     }
 }
 
+/// Creates a new file instead of truncating: a reader may have the old one mapped.
+async fn create<I: Io>(location: &LogLocation<I>, name: FileName) -> io::Result<()> {
+    location.files.forget(location.number, name);
+    match location.open(name, OpenMode::CreateNew).await {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+        created => return created.map(drop),
+    }
+    remove_if_exists(&location.io, &location.path(name)).await?;
+    location.files.forget(location.number, name);
+    location.open(name, OpenMode::Create).await.map(drop)
+}
+
 async fn replace<I: Io>(
     location: &LogLocation<I>,
     file: FileName,
@@ -443,6 +454,7 @@ async fn replace<I: Io>(
         ))
         .await;
     }
+    let _slot = location.slot().await;
     location.files.forget(location.number, file);
     let replaced = location
         .io
@@ -505,7 +517,41 @@ impl<I: Io> LogLocation<I> {
 
     /// Syncs a file. A missing file is ignored.
     pub(super) async fn sync_file(&self, name: FileName) -> io::Result<()> {
+        let _slot = match self.files.is_unsynced(self.number, name) {
+            true => None,
+            false => self.slot().await,
+        };
         self.files.sync((self.number, &self.dir), name).await
+    }
+
+    async fn sync_dir(&self) -> io::Result<()> {
+        let _slot = self.slot().await;
+        self.io.disk().sync_dir(&self.dir).await
+    }
+
+    /// The metadata log takes none, so that no heartbeat or election waits for the partitions.
+    pub(super) async fn slot(&self) -> Slot<'_> {
+        match self.is_metadata {
+            true => None,
+            false => self.files.slot().await,
+        }
+    }
+
+    /// Opens a file, and takes a slot unless it was open. So an append to an open segment waits
+    /// for no other partition.
+    pub(super) async fn open_in_slot(
+        &self,
+        name: FileName,
+        mode: OpenMode,
+    ) -> io::Result<(<I::Disk as Disk>::File, Slot<'_>)> {
+        if let Some(file) = self.files.cached(self.number, name) {
+            return Ok((file, None));
+        }
+        let opening = async {
+            let slot = self.slot().await;
+            Ok((self.open(name, mode).await?, slot))
+        };
+        Box::pin(opening).await
     }
 
     pub(super) async fn write(
@@ -514,7 +560,7 @@ impl<I: Io> LogLocation<I> {
         at: u64,
         pieces: Vec<Bytes>,
     ) -> io::Result<()> {
-        let file = self.open(name, OpenMode::Create).await?;
+        let (file, _slot) = self.open_in_slot(name, OpenMode::Create).await?;
         file.write_at(at, pieces).await?;
         self.files.on_written(self.number, name, file).await;
         Ok(())

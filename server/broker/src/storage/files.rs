@@ -4,6 +4,10 @@
 //! are reopened on demand. An evicted handle stays valid for a running read, because clones share
 //! the open file.
 //!
+//! An operation that opens a file or a directory first takes a [`Slot`], because thousands of
+//! partitions may start one at the same moment, as at a shutdown. It waits only for the disk while
+//! it holds that, and never takes a second one, so slots cannot deadlock.
+//!
 //! A segment with unsynced writes stays open. The kernel records a write-back error in the inode,
 //! which it may evict once the file is closed, and a later sync would then succeed.
 
@@ -16,6 +20,7 @@ use std::{
 
 use ottla_core::log::FileName;
 use ottla_io::{Disk, File, Io, OpenMode, disk::is_out_of_files};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The number that a partition got when it was opened, and one of its files.
 type Key = (u64, FileName);
@@ -27,11 +32,15 @@ type Handle<I> = <<I as Io>::Disk as Disk>::File;
 /// Removing all files of a large topic at once would block the disk calls of all other partitions.
 pub(super) type RemovalLock = Arc<tokio::sync::Mutex<()>>;
 
+/// The right to have up to two descriptors outside the cache. `None` needs no such right.
+pub(super) type Slot<'a> = Option<SemaphorePermit<'a>>;
+
 /// A cache of open files with clock eviction. A use only sets a flag, because there is one for
 /// every write.
 pub(super) struct OpenFiles<I: Io> {
     io: I,
     max: usize,
+    slots: Semaphore,
     state: Mutex<State<Handle<I>>>,
     removal_lock: RemovalLock,
 }
@@ -58,8 +67,8 @@ struct Opened<F: File> {
 }
 
 impl<I: Io> OpenFiles<I> {
-    /// A cache of at most `max` files.
-    pub(super) fn new(io: I, max: usize) -> Self {
+    /// A cache of at most `max` files, and this many slots.
+    pub(super) fn new(io: I, max: usize, slots: usize) -> Self {
         let state = State {
             files: BTreeMap::new(),
             clock: VecDeque::new(),
@@ -72,6 +81,7 @@ impl<I: Io> OpenFiles<I> {
         Self {
             io,
             max: max.max(1),
+            slots: Semaphore::new(slots.clamp(1, Semaphore::MAX_PERMITS)),
             state: Mutex::new(state),
             removal_lock: RemovalLock::default(),
         }
@@ -80,6 +90,21 @@ impl<I: Io> OpenFiles<I> {
     /// The removal lock. Holding it does not keep the cached files open.
     pub(super) fn removal_lock(&self) -> RemovalLock {
         Arc::clone(&self.removal_lock)
+    }
+
+    /// Waits for a free slot.
+    pub(super) async fn slot(&self) -> Slot<'_> {
+        self.slots.acquire().await.ok()
+    }
+
+    /// The file, if it is open.
+    pub(super) fn cached(&self, partition: u64, name: FileName) -> Option<Handle<I>> {
+        self.state().touch((partition, name))
+    }
+
+    /// Whether the file stays open until its next sync.
+    pub(super) fn is_unsynced(&self, partition: u64, name: FileName) -> bool {
+        self.state().unsynced.contains_key(&(partition, name))
     }
 
     /// The file, opened in `mode` if it is not open yet.
@@ -280,7 +305,7 @@ mod tests {
         let temporary = tempfile::tempdir().unwrap();
         let dir = temporary.path().to_owned();
         let test = |io| async move {
-            let (files, log) = (OpenFiles::new(io, 4), FileName::Log(0));
+            let (files, log) = (OpenFiles::new(io, 4, 1), FileName::Log(0));
             for partition in 0..10 {
                 let file = files.get(partition, &dir, log, OpenMode::Create).await;
                 files.on_written(partition, log, file.unwrap()).await;

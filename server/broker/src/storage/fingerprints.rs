@@ -75,6 +75,7 @@ pub(super) async fn record<I: Io>(location: &LogLocation<I>, offset: i64, pieces
 pub(super) async fn add<I: Io>(location: &LogLocation<I>, new: Fingerprint) {
     let path = location.dir.join(FINGERPRINTS_FILE);
     let written = async {
+        let _slot = location.slot().await;
         let file = location.io.disk().open(&path, OpenMode::Create).await?;
         let known = Fingerprints::parse(&file.read_at(0, FINGERPRINTS_BYTES_MAX).await?);
         if known.is_none() {

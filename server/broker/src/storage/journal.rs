@@ -405,9 +405,8 @@ impl<I: Io> LogLocation<I> {
     }
 
     async fn finish_segment_sync(&self, segment: i64) -> io::Result<()> {
-        let (partition, name) = ((self.number, &*self.dir), FileName::Log(segment));
         let synced = match self.write_tail().await {
-            Ok(()) => self.files.sync(partition, name).await,
+            Ok(()) => self.sync_file(FileName::Log(segment)).await,
             failed => failed,
         };
         let state = &mut *self.journal.state();
@@ -443,6 +442,7 @@ impl<I: Io> LogLocation<I> {
         self.active.reset();
         let (disk, journal) = (self.io.disk(), &self.journal);
         let has_journal = Box::pin(journal.ensure_created(&self.io)).await;
+        let _slot = self.slot().await;
         let token = journal.state().machine.issue_token();
         let path = self.dir.join(token.file_name());
         let is_created = has_journal && disk.open(&path, OpenMode::Create).await.is_ok();
@@ -491,6 +491,7 @@ impl<I: Io> LogLocation<I> {
             match step {
                 Step::SyncSegment(segment) => self.sync_segment(segment).await?,
                 Step::File(op) => {
+                    let _slot = self.slot().await;
                     if let FileOp::Release(_, token) = op {
                         *self.released() = token;
                     }

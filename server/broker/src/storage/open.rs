@@ -57,11 +57,7 @@ impl<I: Io> Storage<I> {
             .first()
             .map(|directory| directory.cluster_id.clone())
             .unwrap_or_default();
-        let open_files_max = settings.open_files_max.unwrap_or_else(|| {
-            let half = io.disk().open_files_max() / 2;
-            half.clamp(limits::OPEN_FILES_MIN, limits::OPEN_FILES_MAX)
-        });
-        let files = Arc::new(OpenFiles::new(io.clone(), open_files_max));
+        let files = Arc::new(open_files(&io, &settings));
         let reserves = Arc::new(Reserves::new(
             directories.iter().map(|directory| directory.path.as_path()),
             metadata_directory(&settings, &directories),
@@ -616,4 +612,14 @@ async fn checkpoint_loop<I: Io>(storage: Weak<Shared<I>>, io: I, index: usize) {
             }
         }
     }
+}
+
+/// Half of the process's descriptors go to the cache, and an eighth to its slots.
+fn open_files<I: Io>(io: &I, settings: &StorageSettings) -> OpenFiles<I> {
+    let half = (io.disk().open_files_max() / 2).max(limits::OPEN_FILES_MIN);
+    let (max, slots) = match settings.open_files_max {
+        Some(max) => (max, max / 8),
+        None => (half.min(limits::OPEN_FILES_MAX), half / 8),
+    };
+    OpenFiles::new(io.clone(), max, slots)
 }

@@ -71,7 +71,8 @@ impl<I: Io> LogLocation<I> {
         }
         *lock(&self.active.overallocated) = Some(segment);
         let allocate = async {
-            let file = self.open(FileName::Log(segment), OpenMode::Read).await?;
+            let name = FileName::Log(segment);
+            let (file, _slot) = self.open_in_slot(name, OpenMode::Read).await?;
             file.allocate(from, TAIL_ALLOCATION_BYTES).await
         };
         let is_taken = Box::pin(allocate).await.is_ok();
@@ -88,7 +89,8 @@ impl<I: Io> LogLocation<I> {
         let Some(segment) = lock(&self.active.overallocated).take() else {
             return;
         };
-        if let Ok(file) = self.open(FileName::Log(segment), OpenMode::Read).await
+        let name = FileName::Log(segment);
+        if let Ok((file, _slot)) = self.open_in_slot(name, OpenMode::Read).await
             && let Ok(len) = file.len().await
         {
             _ = file.truncate(len).await;

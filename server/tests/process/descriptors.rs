@@ -1,0 +1,86 @@
+//! A broker serves many more partitions than it has file descriptors.
+
+use std::{path::Path, process::Command};
+
+use ottla_client::admin::{Admin, NewTopic};
+use ottla_io::real;
+use ottla_wire::{
+    messages::{
+        ProduceRequest,
+        produce_request::{PartitionProduceData, TopicProduceData},
+    },
+    records::BatchBuilder,
+};
+
+use crate::{
+    broker::{Process, arguments, binary, free_port, piped},
+    raw::Raw,
+};
+
+const TOPIC: &str = "many";
+const PARTITIONS: i32 = 2_000;
+
+/// A version that uses topic names.
+const PRODUCE: i16 = 3;
+
+fn start(data: &Path, port: u16) -> Process {
+    let mut command = Command::new("sh");
+    command.args(["-c", r#"ulimit -n 1024; exec "$0" "$@""#]);
+    command.arg(binary()).args(arguments(data, port, &[]));
+    piped(&mut command, data);
+    Process::of(command.spawn().unwrap(), data, port)
+}
+
+/// Writes a record to all partitions at once. Each must get the `expected` offset.
+fn write_to_all(port: u16, expected: i64) {
+    let mut builder = BatchBuilder::new();
+    builder.push(1_700_000_000_000, None, Some(b"x")).unwrap();
+    let batch = builder.build();
+    let partition = |index| PartitionProduceData {
+        index,
+        records: Some(batch.clone()),
+        ..Default::default()
+    };
+    let request = ProduceRequest {
+        acks: -1,
+        timeout_ms: 600_000,
+        topic_data: vec![TopicProduceData {
+            name: TOPIC.into(),
+            partition_data: (0..PARTITIONS).map(partition).collect(),
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let response = Raw::connect(port).call(PRODUCE, &request);
+    let results = response.responses[0].partition_responses.iter();
+    let results = Vec::from_iter(results.map(|it| (it.error_code, it.base_offset)));
+    assert_eq!(results, [(0, expected); PARTITIONS as usize]);
+}
+
+#[test]
+fn with_few_descriptors_writes_a_kill_and_a_clean_stop_log_no_error_and_lose_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, port) = (dir.path().join("data"), free_port());
+    let broker = start(&data, port);
+    let (address, mut topic) = (broker.address(), NewTopic::new(TOPIC, PARTITIONS, 1));
+    topic
+        .configs
+        .insert("retention.ms".into(), Some("-1".into()));
+    real::run(|io| async move {
+        let admin = Admin::new(io, [address]).unwrap();
+        admin.create_topic(topic).await.unwrap();
+    })
+    .unwrap();
+    write_to_all(port, 0);
+    broker.kill();
+    let broker = start(&data, port);
+    write_to_all(port, 1);
+    assert!(broker.terminate().success());
+    let broker = start(&data, port);
+    write_to_all(port, 2);
+    let errors = broker.errors();
+    assert!(
+        !errors.contains("ERROR") && !errors.contains("open files"),
+        "{errors}"
+    );
+}
