@@ -95,6 +95,9 @@ pub const SNAPSHOT_INTERVAL_BYTES: u64 = 64 << 20;
 /// index.
 pub const INDEX_FILE_BYTES_MAX: u64 = 16 << 20;
 
+/// The default of `ottla.max.partitions.per.broker`: twice the largest size of `cargo xtask scale`.
+pub const PARTITIONS_PER_BROKER: usize = 200_000;
+
 /// The upper bound on open partition files. Within the bounds the broker uses half of the process's
 /// descriptor limit and leaves the rest to connections. An active partition uses three files, so
 /// this serves 20,000 of them.

@@ -56,6 +56,7 @@ mod reassign;
 mod recorded;
 mod recovery;
 mod registration;
+mod replica_limit;
 mod report_order;
 mod request;
 mod resource_configs;
@@ -88,12 +89,16 @@ pub use reachability::Reachability;
 pub use recovery::{LogReport, LogReports, LogSummary, log_reports_field};
 pub use registration::{SelfRegistration, broker_features};
 #[doc(hidden)]
+pub use replica_limit::PARTITIONS_PER_BROKER_KEY;
+#[doc(hidden)]
 pub use report_order::ReportOrder;
 pub use request::{ApiError, ProducerIdBlock, Request, RequestError, Response};
 pub use tokens::token_owner;
 pub use types::{AppendRejection, ControllerSettings, Input, Output, TimerReason};
 
-use self::{balance::PeriodicElections, elector::Elector, view::ClusterView};
+use self::{
+    balance::PeriodicElections, elector::Elector, replica_limit::ReplicaLimit, view::ClusterView,
+};
 #[allow(deprecated, reason = "aliases of released names")]
 pub use crate::compat::controller::*;
 pub use crate::config::resource_keys::{CLIENT_METRICS_KEYS, GROUP_KEYS, ResourceConfigKey};

@@ -35,7 +35,7 @@ impl ClusterView<'_> {
                 duplicates.insert(topic.name.as_str());
             }
         }
-        let mut records = Vec::new();
+        let (mut records, mut limit) = (Vec::new(), super::ReplicaLimit::of(*self));
         let mut results: Vec<CreatePartitionsTopicResult> = Vec::new();
         for name in &duplicates {
             let error = ApiError::new(ErrorCode::InvalidRequest, "Duplicate topic name.");
@@ -47,6 +47,7 @@ impl ClusterView<'_> {
             .filter(|t| !duplicates.contains(t.name.as_str()))
         {
             let outcome = self.add_partitions(topic, &mut seed);
+            let outcome = outcome.and_then(|new| limit.admit(&topic.name, &new).map(|()| new));
             results.push(result(&topic.name, outcome.map(|new| records.extend(new))));
             check_count(&records)?;
         }

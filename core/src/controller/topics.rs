@@ -46,12 +46,14 @@ impl ClusterView<'_> {
             *occurrences.entry(&topic.name).or_default() += 1;
         }
         let (mut records, mut results) = (Vec::new(), Vec::new());
+        let mut limit = super::ReplicaLimit::of(*self);
         for topic in request
             .topics
             .iter()
             .filter(|t| occurrences.get(t.name.as_str()) == Some(&1))
         {
-            match self.create_topic(topic, &mut seed) {
+            let new = self.create_topic(topic, &mut seed);
+            match new.and_then(|it| limit.admit(&topic.name, &it.records).map(|()| it)) {
                 Ok(new) => {
                     records.extend(new.records);
                     check_count(&records)?;

@@ -332,3 +332,35 @@ fn partition_count_can_only_increase() {
     let epochs = [0, 1, 2, 3, 4].map(|it| topic.partition(it).unwrap().leader_epoch);
     assert_eq!(epochs, [0, 0, 1, 1, 1]);
 }
+
+#[test]
+fn partitions_beyond_a_brokers_limit_are_rejected_with_the_key() {
+    let mut world = Fixture::leading();
+    let file = &mut world.controller.settings.file;
+    file.insert(PARTITIONS_PER_BROKER_KEY.into(), " 5".into());
+    let beyond = |total| {
+        let text = format!(
+            "Broker 1 would have {total} partitions, but ottla.max.partitions.per.broker is 5."
+        );
+        (ErrorCode::PolicyViolation as i16, Some(text))
+    };
+    let request = CreateTopicsRequest {
+        topics: vec![topic("a", 3), topic("b", 3), topic("c", 1)],
+        ..Default::default()
+    };
+    let Ok(Response::CreateTopics(response)) = world.call(Request::CreateTopics(request)) else {
+        panic!("the request has failed");
+    };
+    let codes = Vec::from_iter(response.topics.iter().map(|it| it.error_code));
+    assert_eq!(codes, [0, beyond(6).0, 0]);
+    let to = |count| CreatePartitionsTopic {
+        name: "c".into(),
+        count,
+        assignments: None,
+        ..Default::default()
+    };
+    assert_eq!(world.grow(to(3)), beyond(6));
+    assert_eq!(world.grow(to(2)).0, 0);
+    assert_eq!(world.create(topic("d", 2)), beyond(7));
+    assert_eq!(world.create(topic("__consumer_offsets", 50)).0, 0);
+}
