@@ -141,7 +141,7 @@ const QUICKSTART: &str = "quickstart";
 const CLUSTER: &str = "cluster";
 /// Runs docs/operations.md under load, with a network namespace for each node.
 const PROCEDURES: &str = "procedures";
-/// Changes the cluster during `ottla cluster rebalance` and `decommission`.
+/// Changes the cluster during `ottla cluster rebalance`, `decommission` and self-balancing.
 const REBALANCE: &str = "rebalance";
 /// Migrates an Apache Kafka cluster to Ottla, node by node.
 const TAKEOVER: &str = "takeover";

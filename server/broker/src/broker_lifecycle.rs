@@ -3,6 +3,7 @@
 
 mod address;
 mod confirmation;
+mod load;
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
@@ -31,7 +32,7 @@ use tokio::sync::{
     watch,
 };
 
-use self::confirmation::ConfirmationTask;
+use self::{confirmation::ConfirmationTask, load::LoadReporter};
 use crate::{
     buggify,
     metadata::{ClusterSettings, Metadata, Published},
@@ -67,6 +68,7 @@ struct LifecycleTask<I: Io> {
     /// Notified when a confirmation of the lease begins, or the cordoned directories change.
     heartbeat_wanted: Arc<Notify>,
     lease_start: watch::Sender<Option<Instant>>,
+    load: LoadReporter,
 }
 
 impl BrokerLifecycle {
@@ -118,6 +120,7 @@ impl BrokerLifecycle {
             registered: sender,
             heartbeat_wanted,
             lease_start: watch::Sender::default(),
+            load: LoadReporter::default(),
         };
         let running = async move {
             let confirming = task.start_confirming();
@@ -216,9 +219,10 @@ impl<I: Io> LifecycleTask<I> {
     async fn submit(&mut self, mut request: Request) -> Result<Response, RequestError> {
         let clock = self.io.expiry_clock();
         if let (Request::Heartbeat(request), Some(clock)) = (&mut request, clock) {
-            request
-                .unknown_tagged_fields
-                .push(clock.report(self.io.now()));
+            let fields = &mut request.unknown_tagged_fields;
+            fields.push(clock.report(self.io.now()));
+            // The encoding needs ascending tags.
+            fields.sort_by_key(|it| it.tag);
         }
         let mut response = self.metadata.controller.submit(request).await?;
         if let (Response::Heartbeat(response), Some(clock)) = (&mut response, clock) {
@@ -263,12 +267,14 @@ impl<I: Io> LifecycleTask<I> {
         let cache = &self.metadata.cache;
         let supports_cordons = cache.image().supports_cordoned_directories();
         let (want_fence, offset) = self.machine.heartbeat_fields(cache.reconciled_offset());
+        let mut fields = vec![clock_field(self.io.now().wall), reports];
+        fields.extend(self.load.field(&self.io, cache, &self.storage));
         BrokerHeartbeatRequest {
             want_fence,
             broker_id: cache.node_id(),
             current_metadata_offset: offset,
             cordoned_log_dirs: supports_cordons.then(|| self.storage.cordoned_directories()),
-            unknown_tagged_fields: vec![clock_field(self.io.now().wall), reports],
+            unknown_tagged_fields: fields,
             ..Default::default()
         }
     }

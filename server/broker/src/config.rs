@@ -122,7 +122,7 @@ pub struct BrokerConfig {
 /// Whether Kafka or Ottla defines the key.
 fn is_known_key(name: &str, entries: &Entries) -> bool {
     broker_key(name).is_some()
-        || own_keys::KEYS.contains(&name)
+        || own_keys::contains(name)
         || security::AUTHORIZER_KEYS.contains(&name)
         || providers::is_provider_key(name, entries)
 }
@@ -135,6 +135,13 @@ pub(crate) fn trusts_clock(entries: &Entries) -> Result<bool, ConfigError> {
 /// Whether a controller assumes that its volume is no restored snapshot.
 pub(crate) fn trusts_metadata_log(entries: &Entries) -> Result<bool, ConfigError> {
     own_keys::boolean(entries, "ottla.metadata.log.trusted", true)
+}
+
+fn check_keys_without_a_field(entries: &Entries) -> Result<(), ConfigError> {
+    trusts_clock(entries)?;
+    trusts_metadata_log(entries)?;
+    ottla_balancer::Settings::read(&[entries])?;
+    own_keys::check_partition_limit(entries)
 }
 
 impl BrokerConfig {
@@ -179,8 +186,7 @@ impl BrokerConfig {
         }
         let log_dirs = log_dirs(&text)?;
         cordoned::check(&text, &log_dirs)?;
-        trusts_clock(&entries)?;
-        trusts_metadata_log(&entries)?;
+        check_keys_without_a_field(&entries)?;
         rules::check_at_startup(&Layers {
             broker: &Entries::new(),
             cluster: &Entries::new(),
@@ -295,7 +301,7 @@ impl BrokerConfig {
     #[must_use]
     pub fn may_be_secret(&self, key: &str) -> bool {
         let is_plain = broker_key(key).is_some_and(|key| !key.is_sensitive())
-            || own_keys::KEYS.contains(&key)
+            || own_keys::contains(key)
             || security::AUTHORIZER_KEYS.contains(&key);
         !is_plain || self.is_secret(key)
     }

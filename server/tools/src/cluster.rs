@@ -8,6 +8,7 @@ use ottla_io::real::RealIo;
 use serde_json::{Value, json};
 
 use super::{
+    balancer,
     connection::{Cluster, Session},
     health::{Node, Role, State, Survey, lag},
     health_report::{self, HealthArgs},
@@ -40,6 +41,12 @@ enum ClusterCommand {
     Health(HealthArgs),
     /// Spreads replicas and leaders evenly over brokers and racks, with the fewest moves.
     Rebalance(RebalanceArgs),
+    /// Shows whether self-balancing is on, each of its moves with the reason, and what blocks it.
+    Balancer {
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
     /// Moves all replicas off brokers and removes them from the voter set. Unregisters those that
     /// have stopped.
     Decommission(DecommissionArgs),
@@ -69,6 +76,7 @@ pub(crate) fn run(args: ClusterArgs) -> ExitCode {
             }
             ClusterCommand::Health(args) => health_report::run(io, session, &args).await,
             ClusterCommand::Rebalance(args) => rebalance::rebalance(io, session, &args).await,
+            ClusterCommand::Balancer { json } => balancer::show(&session.admin()?, json).await,
             ClusterCommand::Decommission(args) => rebalance::decommission(io, session, &args).await,
             ClusterCommand::Unregister { broker } => {
                 let unregistered = session.admin()?.unregister_broker(broker).await;

@@ -206,7 +206,8 @@ pub(crate) fn run(args: ConfigArgs) -> ExitCode {
 /// A broker stores any key, because a plugin may read it. Usually such a key is misspelled.
 fn warn_of_unknown_keys(sets: &[ConfigAlteration]) {
     for ConfigAlteration { name, .. } in sets {
-        if dynamic_broker_key(name).is_none() && !name.starts_with("listener.name.") {
+        let is_known = dynamic_broker_key(name).is_some() || ottla_balancer::is_own_key(name);
+        if !is_known && !name.starts_with("listener.name.") {
             tool::warn(&format!("{name} is not a broker key of Apache Kafka 4.4"));
         }
     }

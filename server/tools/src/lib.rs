@@ -2,6 +2,7 @@
 #![doc(hidden)]
 
 mod acl;
+pub mod balancer;
 mod cluster;
 mod config;
 pub mod config_file;

@@ -173,6 +173,7 @@ const checks = {
     await open('Transactions')
     await page.getByText('There are no transactions.').waitFor()
     await open('Brokers')
+    await page.getByText('ottla.balancer.enable=true').waitFor()
     await link('Node 2').click()
     await page.getByText(path.join(directory, 'node2')).first().waitFor()
     await page.getByText('num.partitions', { exact: true }).waitFor()

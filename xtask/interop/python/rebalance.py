@@ -2,11 +2,12 @@
 
 usage: rebalance.py OTTLA_BINARY FOLDER [PART_OF_A_NAME...]
 
-Hosts 1 to 4 are brokers, and host 5 is the controller."""
+Hosts 1 to 4 are brokers, and host 5 is the controller. It also runs the checks of self_balancing.py."""
 
 import signal
 import subprocess
 
+import self_balancing
 from hosts import OTTLA_SERVER, Cluster, Host, main, until
 
 PROPERTIES = """process.roles=broker
@@ -157,4 +158,4 @@ main({check.__name__: check for check in (
     operators_throttles_survive_killed_runs, operators_throttles_survive_on_kafka, decommission_follows_topics_that_change,
     later_wave_keeps_a_new_replication_factor, moves_leave_targets_that_die_or_are_cordoned, run_fails_when_the_only_source_dies,
     run_survives_restarts_and_yields_to_a_cancellation, decommission_ignores_a_broker_with_stale_metadata,
-    decommission_fails_on_a_topic_that_it_may_not_see, decommission_ignores_a_successor_and_unrelated_moves)})
+    decommission_fails_on_a_topic_that_it_may_not_see, decommission_ignores_a_successor_and_unrelated_moves, *self_balancing.CHECKS)})

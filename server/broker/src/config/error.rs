@@ -12,6 +12,9 @@ pub enum ConfigError {
     /// A value is invalid for its key.
     #[error(transparent)]
     Invalid(#[from] InvalidValue),
+    /// A value of an `ottla.balancer.*` key is invalid.
+    #[error(transparent)]
+    Balancer(#[from] ottla_balancer::InvalidSetting),
     /// An `--override` is not `key=value`.
     #[error("expected key=value, got {got}")]
     WrongOverride {
@@ -35,6 +38,14 @@ pub enum ConfigError {
     /// An `ottla.*` time key is not a number of milliseconds.
     #[error("{key} is {got}, expected a number of milliseconds")]
     NotMillis {
+        /// The name of the `ottla.*` key.
+        key: &'static str,
+        /// The rejected value.
+        got: String,
+    },
+    /// An `ottla.*` limit is not a positive number.
+    #[error("{key} is {got}, expected a positive number")]
+    NotACount {
         /// The name of the `ottla.*` key.
         key: &'static str,
         /// The rejected value.

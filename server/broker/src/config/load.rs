@@ -112,7 +112,7 @@ fn parse_overrides(overrides: &[String]) -> Result<Entries, ConfigError> {
 }
 
 fn has_effect(key: &str) -> bool {
-    acted_on::is_read(key) || own_keys::KEYS.contains(&key)
+    acted_on::is_read(key) || own_keys::contains(key)
 }
 
 fn is_password(key: &str) -> bool {

@@ -2,10 +2,11 @@
 //!
 //! Their values parse like Kafka's: surrounding blanks and the letter case of booleans are ignored.
 
-use std::ops::RangeInclusive;
+use std::{num::NonZeroUsize, ops::RangeInclusive};
 
 use ottla_core::{
     config::Entries,
+    controller::PARTITIONS_PER_BROKER_KEY,
     limits::{
         JOURNAL_BYTES, JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN, RECORDER_BYTES, RECORDER_BYTES_MAX,
         RECORDER_BYTES_MIN,
@@ -14,13 +15,14 @@ use ottla_core::{
 
 use super::ConfigError;
 
-pub(super) const KEYS: [&str; 13] = [
+pub(super) const KEYS: [&str; 14] = [
     "ottla.clock.trusted",
     "ottla.cluster.id",
     "ottla.console.listeners",
     "ottla.direct.io",
     "ottla.journal.bytes",
     "ottla.log.format",
+    PARTITIONS_PER_BROKER_KEY,
     "ottla.metadata.log.trusted",
     "ottla.metrics.listeners",
     "ottla.remote.cache.bytes",
@@ -29,6 +31,11 @@ pub(super) const KEYS: [&str; 13] = [
     "ottla.recorder.bytes",
     "ottla.reserve.bytes",
 ];
+
+/// Whether a properties file may have the key.
+pub(super) fn contains(key: &str) -> bool {
+    KEYS.contains(&key) || ottla_balancer::KEYS.contains(&key)
+}
 
 /// The values of `ottla.log.format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +72,17 @@ pub(super) fn boolean(
     };
     let parsed = got.to_ascii_lowercase().parse();
     parsed.map_err(|_| ConfigError::NotABoolean { key, got })
+}
+
+/// The controller reads the value itself.
+pub(super) fn check_partition_limit(entries: &Entries) -> Result<(), ConfigError> {
+    let key = PARTITIONS_PER_BROKER_KEY;
+    match entries.get(key).map(|value| value.trim().to_owned()) {
+        Some(got) if got.parse::<NonZeroUsize>().is_err() => {
+            Err(ConfigError::NotACount { key, got })
+        }
+        _ => Ok(()),
+    }
 }
 
 pub(super) fn journal_bytes(entries: &Entries) -> Result<u64, ConfigError> {

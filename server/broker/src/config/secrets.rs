@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use ottla_balancer::{ENABLE, InvalidSetting};
 use ottla_core::config::{
     Entries, InvalidValue, Reason, broker_key, can_be_secret, listeners::ListenerError,
 };
@@ -22,8 +23,11 @@ pub(super) fn redact(mut error: ConfigError, templates: &Entries) -> ConfigError
     let (key, quoted) = match &mut error {
         ConfigError::Invalid(invalid) => return redact_invalid(invalid, templates),
         ConfigError::NotABoolean { key, got }
+        | ConfigError::NotACount { key, got }
         | ConfigError::NotBytes { key, got }
         | ConfigError::NotMillis { key, got } => (*key, got),
+        ConfigError::Balancer(InvalidSetting::NotABoolean { got }) => (ENABLE, got),
+        ConfigError::Balancer(InvalidSetting::OutOfRange { key, got, .. }) => (*key, got),
         ConfigError::UnknownLogFormat { got } => ("ottla.log.format", got),
         ConfigError::NotSupported { key, value } => (key.as_str(), value),
         ConfigError::InvalidAddress { key, got, .. } => (*key, got),

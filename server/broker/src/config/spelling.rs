@@ -88,7 +88,7 @@ fn check_joined_lines(key: &str, value: &str) -> Result<(), ConfigError> {
         return Ok(());
     }
     let is_public = broker_key(key).is_some_and(|it| !it.is_sensitive())
-        || own_keys::KEYS.contains(&key)
+        || own_keys::contains(key)
         || AUTHORIZER_KEYS.contains(&key);
     let is_set = |name: &str| {
         value

@@ -120,8 +120,12 @@ impl Changes {
         None
     }
 
-    /// Returns `None` if the entry belongs to the previous change.
+    /// Returns `None` if the entry belongs to the previous change, or is state of the balancer,
+    /// which logs its own changes.
     fn add_config(&mut self, record: &ConfigRecord) -> Option<Change> {
+        if ottla_balancer::is_state_key(&record.name) {
+            return None;
+        }
         let (kind, name) = (
             ResourceType::from_number(record.resource_type)?,
             &record.resource_name,
@@ -147,6 +151,7 @@ fn config_entry(kind: ResourceType, key: &str, value: Option<&str>) -> String {
     let is_secret = match kind {
         ResourceType::Topic => topic_key(key).is_none_or(Key::is_sensitive),
         ResourceType::Group | ResourceType::ClientMetrics => false,
+        _ if ottla_balancer::is_own_key(key) => false,
         _ => dynamic_broker_key(key).is_none_or(Key::is_sensitive),
     };
     match value {

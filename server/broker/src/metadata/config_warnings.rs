@@ -48,15 +48,19 @@ pub(crate) fn warn_of_configs(node_id: i32, image: &MetadataImage, delta: &Metad
             ResourceType::Broker if name.is_empty() || name.parse() == Ok(node_id) => {
                 // An added listener reads every security key.
                 let is_read = |key| entries.contains_key("listeners") && is_about_security(key);
+                let is_own = |key| name.is_empty() && ottla_balancer::is_own_key(key);
                 let ignored = entries
                     .iter()
-                    .filter(|(key, _)| !acts_on(key) && !is_read(key));
+                    .filter(|(key, _)| !acts_on(key) && !is_read(key) && !is_own(key));
                 let keys: Vec<_> = ignored.map(|(key, _)| key.as_str()).collect();
                 if !keys.is_empty() {
                     warn!(
                         keys = %keys.join(","),
                         "dynamic broker configuration has no effect in this version"
                     );
+                }
+                if let ("", Err(error)) = (name, ottla_balancer::Settings::read(&[entries])) {
+                    warn!(%error, "self-balancing is off until this value is corrected");
                 }
             }
             _ => {}

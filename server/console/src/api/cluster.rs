@@ -1,8 +1,8 @@
-//! The cluster's health, its activity and its log directories.
+//! The cluster's health, its activity, its log directories and its self-balancing.
 
 use futures_util::future::join;
 use ottla_client::{OffsetSpec, Topic, admin::LogDir};
-use ottla_tools::health;
+use ottla_tools::{balancer, health};
 use serde_json::{Value, json};
 
 use super::{Empty, Reply, total, usage};
@@ -69,6 +69,11 @@ pub(super) async fn log_dirs(identity: &Identity, _: Empty) -> Reply {
         })
     });
     Ok(json!({"brokers": Value::from_iter(rows)}))
+}
+
+/// The result of `ottla cluster balancer`.
+pub(super) async fn balancer(identity: &Identity, _: Empty) -> Reply {
+    Ok(json!(balancer::status(&identity.reader).await?))
 }
 
 fn log_dir(dir: &LogDir) -> Value {

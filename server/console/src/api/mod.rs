@@ -49,6 +49,7 @@ operations! {
     "cluster.health" Read cluster::health,
     "cluster.activity" Read cluster::activity,
     "cluster.logDirs" Read cluster::log_dirs,
+    "cluster.balancer" Read cluster::balancer,
     "configs.list" Read configs::list,
     "configs.alter" Write configs::alter,
     "topics.list" Read topics::list,

@@ -21,6 +21,7 @@ use self::{
     view::View,
 };
 use super::{
+    balancer,
     connection::Session,
     tool::{self, Failure, confirm, counted},
     units,
@@ -97,6 +98,9 @@ pub(super) async fn rebalance(
         return Err(Failure::new(format!("topic {name} does not exist"))
             .hint("`ottla topic list` shows the topics"));
     }
+    if is_self_balancing(&view).await {
+        tool::warn("self-balancing is on; it also weighs bytes and traffic, and may undo moves");
+    }
     let plan = Plan::new(&view, goal, &BTreeSet::new())?;
     let Some(view) = args.options.review(&run, view, &plan, &[]).await? else {
         return Ok(());
@@ -121,6 +125,14 @@ pub(super) async fn decommission(
         return Err(Failure::new(format!("the cluster has no node {id}"))
             .hint("`ottla cluster health` shows the nodes"));
     }
+    if let Some(id) = leaving.iter().find(|id| view.obstacle(**id).is_none())
+        && is_self_balancing(&view).await
+    {
+        let message = format!("self-balancing would move replicas back to broker {id}");
+        return Err(Failure::new(message).hint(format!(
+            "first run `ottla config set 'cordoned.log.dirs=*' --broker {id}`, which also empties it"
+        )));
+    }
     let plan = Plan::new(&view, goal, &BTreeSet::new())?;
     let steps = removal::steps(&view, &leaving)?;
     let run = Execution::new(io, session, goal, args.options.throttle);
@@ -129,6 +141,12 @@ pub(super) async fn decommission(
     };
     run.supervise(async |run| removal::run(run, view, &leaving).await)
         .await
+}
+
+/// A dry run does not need the right to describe configuration, and any other run fails without it.
+async fn is_self_balancing(view: &View) -> bool {
+    let notes = balancer::notes(&view.admin).await;
+    notes.is_ok_and(|it| it.interval.is_some())
 }
 
 impl Options {

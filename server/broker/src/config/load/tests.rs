@@ -181,7 +181,7 @@ fn an_invalid_provider_is_rejected_even_if_unused() {
 #[test]
 fn no_error_or_warning_contains_a_resolved_value() {
     let keys = ottla_core::config::BROKER_KEYS.iter().map(|key| key.name);
-    let keys = keys.chain(own_keys::KEYS);
+    let keys = keys.chain(own_keys::KEYS).chain(ottla_balancer::KEYS);
     let mut rejected = 0;
     for key in keys.chain(["listener.name.a.max.connections"]) {
         for form in [

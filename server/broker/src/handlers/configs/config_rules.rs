@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use ottla_balancer::{KEYS, Settings};
 use ottla_core::{
     config::{Entries, Layers, rules},
     metadata::{ConfigResource, ResourceType},
@@ -113,6 +114,9 @@ async fn check_all<I: Io>(
     if let Some(error) = cordoned.and_then(|list| cordons::check(broker, context, name, list)) {
         return Some((name.clone(), error));
     }
+    if let Some(message) = check_balancer(name, &change) {
+        return Some((name.clone(), (ErrorCode::InvalidRequest, message.into())));
+    }
     let message = match check(broker, context, name, &change) {
         None if tls_stores::applies_to(broker, name) => {
             Box::pin(tls_stores::check(broker, keys, change)).await
@@ -120,6 +124,20 @@ async fn check_all<I: Io>(
         broken_rule => broken_rule,
     };
     Some((name.clone(), (ErrorCode::InvalidRequest, message?)))
+}
+
+/// Checks the new values of the balancer's keys, which the controller treats as unknown.
+fn check_balancer(name: &str, change: impl FnOnce(&mut Entries)) -> Option<String> {
+    let mut set = Entries::new();
+    change(&mut set);
+    let mut keys = set.keys().filter(|it| it.starts_with("ottla.balancer."));
+    if let Some(key) = keys.find(|it| !name.is_empty() || !KEYS.contains(&it.as_str())) {
+        let keys = KEYS.join(", ");
+        return Some(format!(
+            "Cannot set {key}. The balancer has only these cluster-wide keys: {keys}"
+        ));
+    }
+    Settings::read(&[&set]).err().map(|it| it.to_string())
 }
 
 /// Applies `change` to a copy of the resource's entries. Returns the error, if any.

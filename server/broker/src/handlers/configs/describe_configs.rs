@@ -388,7 +388,9 @@ impl Describer<'_> {
         read_only: bool,
     ) -> DescribeConfigsResourceResult {
         // An unknown key may hold a secret.
-        let is_sensitive = key.is_none_or(Key::is_sensitive) || self.secret_keys.contains(name);
+        let is_own = ottla_balancer::is_own_key(name);
+        let is_sensitive =
+            key.map_or(!is_own, Key::is_sensitive) || self.secret_keys.contains(name);
         let sources: Vec<_> = sources
             .into_iter()
             .map(|(name, value, source)| (name, value.filter(|_| !is_sensitive), source as i8))
@@ -397,7 +399,7 @@ impl Describer<'_> {
         DescribeConfigsResourceResult {
             name: name.into(),
             value: value.filter(|_| !is_sensitive).map(Str::from),
-            read_only,
+            read_only: read_only && !is_own,
             config_source: sources
                 .first()
                 .map_or(Source::Default as i8, |source| source.2),

@@ -1,8 +1,10 @@
 //! The controller's driver: one task that steps the controller and executes its outputs.
 //!
-//! `effects` applies committed changes to this node, `snapshots` writes and deletes snapshots, and
-//! `member` alternates between following and leading on a node of a multi-node cluster.
+//! `effects` applies committed changes to this node, `snapshots` writes and deletes snapshots,
+//! `balancing` drives the balancer, and `member` alternates between following and leading on a node
+//! of a multi-node cluster.
 
+mod balancing;
 mod clock;
 mod effects;
 mod member;
@@ -17,6 +19,7 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
+use ottla_balancer::Balancer;
 use ottla_core::{
     controller::{
         AppendRejection, Controller, Input, Output, ReportOrder, Request, RequestError, Response,
@@ -237,6 +240,7 @@ impl<I: Io> Driver<I> {
     ) -> Result<(), DriveError> {
         let node_id = self.metadata.cache.node_id();
         let mut reports = ReportOrder::new(led.as_ref().map_or(self.epoch, |it| it.1));
+        let mut balancer = Balancer::default();
         loop {
             self.append_voter_change()?;
             let timer = self.sleep_until(self.controller.next_timer().map(|(at, _)| at));
@@ -260,41 +264,56 @@ impl<I: Io> Driver<I> {
             tokio::select! {
                 biased;
                 () = deposed => return Ok(()),
-                done = appending => self.appended(done)?,
+                done = appending => {
+                    if done.result.is_err() {
+                        balancer.on_append_refused();
+                    }
+                    self.appended(done)?;
+                }
                 unopened = self.effects.partitions_updated() => self.on_partitions_updated(unopened)?,
                 Some(request) = next_voter_request(&mut self.voter_changes) => {
                     if let Some(voter_changes) = &mut self.voter_changes {
                         voter_changes.on_request(request);
                     }
                 }
-                event = requests.recv() => {
-                    let input = match event {
-                        None => return Ok(()),
-                        Some(ControllerEvent::Request(request, sender)) => {
-                            if !has_space_for(&request, &self.publisher.storage).await {
-                                self.reject_disk_full(sender);
-                                continue;
-                            }
-                            if let Request::AssignReplicas(report) = &request
-                                && let Err(error) = reports.admit(self.controller.image(), report)
-                            {
-                                // The requester may be gone.
-                                let _ = sender.send(Err(error));
-                                continue;
-                            }
-                            self.request(request, sender)
-                        }
-                        Some(ControllerEvent::BrokerLost(broker_id, is_gone)) => {
-                            Input::BrokerLost { broker_id, is_gone }
-                        }
-                    };
-                    self.step(input)?;
-                }
+                event = requests.recv() => match event {
+                    None => return Ok(()),
+                    Some(ControllerEvent::Request(Request::Heartbeat(request), sender)) => {
+                        self.on_heartbeat(&mut balancer, request, sender)?;
+                    }
+                    Some(ControllerEvent::Request(request, sender)) => {
+                        self.on_request(&mut reports, request, sender).await?;
+                    }
+                    Some(ControllerEvent::BrokerLost(broker_id, is_gone)) => {
+                        self.step(Input::BrokerLost { broker_id, is_gone })?;
+                    }
+                },
                 outcome = snapshot => self.snapshot_done(outcome).await?,
                 () = timer => self.step(Input::Timer)?,
                 () = reopen => self.reopen(),
             }
         }
+    }
+
+    async fn on_request(
+        &mut self,
+        reports: &mut ReportOrder,
+        request: Request,
+        sender: Responder,
+    ) -> Result<(), DriveError> {
+        if !has_space_for(&request, &self.publisher.storage).await {
+            self.reject_disk_full(sender);
+            return Ok(());
+        }
+        if let Request::AssignReplicas(report) = &request
+            && let Err(error) = reports.admit(self.controller.image(), report)
+        {
+            // The requester may be gone.
+            let _ = sender.send(Err(error));
+            return Ok(());
+        }
+        let input = self.request(request, sender);
+        self.step(input)
     }
 
     /// Completes at `at`; never if it is `None`.

@@ -1,10 +1,10 @@
-// The brokers and controllers, with their state and disk usage.
+// The brokers and controllers, with their state and disk usage, and the moves of self-balancing.
 
 import { call } from "../api.js";
 import { h } from "../dom.js";
 import { UNKNOWN, bytes, count } from "../format.js";
-import { live } from "../view.js";
-import { badge, card, header, link, muted, table } from "../widgets.js";
+import { live, notice } from "../view.js";
+import { badge, card, empty, header, link, muted, table } from "../widgets.js";
 
 /**
  * @typedef {object} ClusterNode
@@ -45,6 +45,13 @@ import { badge, card, header, link, muted, table } from "../widgets.js";
  */
 
 /** @typedef {{id: number, dirs: LogDir[], error: string | null}} BrokerDirs */
+
+/**
+ * @typedef {object} Balancer
+ * @property {"off" | "on" | "paused"} state
+ * @property {{topic: string, partition: number, from: number, to: number, explanation: string}[]} moves
+ * @property {{explanation: string}[]} blocked
+ */
 
 /** A disk that is fuller than this is shown in red. */
 const DISK_ALERT_FRACTION = 0.9;
@@ -90,6 +97,23 @@ export function diskUsage({ error, totalBytes, usableBytes }) {
   return h("div", "disk", h("span", "meter", bar), muted(`${bytes(usableBytes)} free`));
 }
 
+/** @param {Balancer} balancer */
+function balancing({ state, moves, blocked }) {
+  if (state === "off" && moves.length === 0) {
+    return empty("Off. The cluster-wide ", h("code", "", "ottla.balancer.enable=true"), " turns it on.");
+  }
+  return h("div", "",
+    state === "paused" && notice("warn", "Paused, because a client has cancelled or changed a move."),
+    blocked.map(({ explanation }) => notice("warn", `Blocked: ${explanation}.`)),
+    table([
+      ["Topic", (move) => link("topic", move.topic), "wrap"],
+      ["Partition", (move) => move.partition, "number"],
+      ["From", (move) => move.from, "number"],
+      ["To", (move) => move.to, "number"],
+      ["Reason", (move) => move.explanation],
+    ], moves, "Nothing is moving."));
+}
+
 /** @param {import("../view.js").View} view */
 export function brokersPage(view) {
   const list = live(view, loadNodes, ([health, { brokers }]) => {
@@ -109,5 +133,6 @@ export function brokersPage(view) {
       ["Disk", (node) => dirs(node).map(diskUsage)],
     ], health.nodes));
   });
-  return [header("Brokers"), list.element];
+  const balancer = live(view, (signal) => call("cluster.balancer", {}, signal), balancing);
+  return [header("Brokers"), list.element, card("Self-balancing", balancer.element)];
 }
