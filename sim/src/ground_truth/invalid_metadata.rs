@@ -6,7 +6,7 @@ use super::Cluster;
 use crate::comparisons;
 
 pub(super) const NAME: &str = "invalid_metadata";
-pub(super) const PROMISE: &str = "A partition's leader is an unfenced ISR member, its ISR and ELR are disjoint sets of its replicas, and each change raises its epochs. Its replicas change only as a client asked, and a new one must join the ISR first. A deleted topic leaves no configuration.";
+pub(super) const PROMISE: &str = "A partition's leader is an unfenced ISR member, its ISR and ELR are disjoint sets of its replicas, and each change raises its epochs. Its replicas change only as a client or self-balancing asked, and a new one must join the ISR first. A deleted topic leaves no configuration.";
 
 /// The first rule that a partition breaks.
 pub(super) fn broken_rule(

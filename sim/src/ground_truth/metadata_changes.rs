@@ -7,6 +7,7 @@ use ottla_wire::Uuid;
 
 use super::{
     GroundTruth, forgotten_eligible_replica, invalid_metadata, losses::topic_of, metadata_snapshot,
+    wrong_move,
 };
 use crate::{event::NodeId, probes};
 
@@ -24,6 +25,7 @@ pub(crate) struct Progress {
 impl GroundTruth {
     /// `node` is the first to apply this image.
     pub(super) fn on_newest_image(&mut self, node: NodeId, image: &MetadataImage) {
+        self.balancing.note_racks(image);
         let deleted = self
             .partitions
             .extract_if(.., |(topic, _), _| image.topic_by_id(*topic).is_none());
@@ -53,6 +55,9 @@ impl GroundTruth {
         {
             self.cluster.report(metadata_snapshot::NAME, -1, detail);
         }
+        if self.cluster.scenario.balances_itself() {
+            self.balancing.on_image(image, self.cluster.clock.now());
+        }
         self.check_registrations(image);
         self.models.on_image(image);
         self.tiers.on_image(image);
@@ -77,12 +82,24 @@ impl GroundTruth {
         let (cluster, topic) = (&mut self.cluster, topic_of(dir));
         let leader = cluster.server(now.leader);
         emit_events(leader.map_or(node, |it| it.node.id()), before, now);
-        let knows_requests = cluster.scenario.applications.is_empty();
-        if let Some(rule) = self
-            .reassignments
-            .broken_rule(dir, (before, now), knows_requests)
-        {
-            invalid_metadata::report(cluster, dir, now, rule);
+        match self.reassignments.check(dir, (before, now)) {
+            Err(rule) => invalid_metadata::report(cluster, dir, now, rule),
+            Ok(None) => {}
+            // The requests of a user's application are unknown.
+            Ok(Some(_)) if !cluster.scenario.applications.is_empty() => {}
+            Ok(Some(target)) if cluster.scenario.balances_itself() => {
+                if let Some(rule) = self.balancing.broken_rule(image, before, &target) {
+                    let detail = format!(
+                        "{dir} moves from {:?} to {target:?}: {rule}",
+                        before.replicas
+                    );
+                    cluster.report(wrong_move::NAME, -1, detail);
+                }
+            }
+            Ok(Some(_)) => {
+                let rule = "no client has asked for these replicas";
+                invalid_metadata::report(cluster, dir, now, rule);
+            }
         }
         // Setting `min.insync.replicas` clears the ELR, even if the value stays (KIP-966).
         let is_cleared = self.min_isr_requests.contains(topic)

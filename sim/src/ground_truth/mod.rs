@@ -28,6 +28,7 @@ mod transactions;
 mod unstored_group_state;
 mod wrong_assignment;
 mod wrong_compaction;
+pub(crate) mod wrong_move;
 mod wrong_replica_state;
 
 use std::{
@@ -70,7 +71,7 @@ use crate::{
 };
 
 /// The name and the guarantee of each invariant.
-pub(crate) const INVARIANTS: [(&str, &str); 18] = [
+pub(crate) const INVARIANTS: [(&str, &str); 19] = [
     (outdated_candidate::NAME, outdated_candidate::PROMISE),
     (unstored_group_state::NAME, unstored_group_state::PROMISE),
     (wrong_replica_state::NAME, wrong_replica_state::PROMISE),
@@ -80,6 +81,7 @@ pub(crate) const INVARIANTS: [(&str, &str); 18] = [
         forgotten_eligible_replica::PROMISE,
     ),
     (invalid_metadata::NAME, invalid_metadata::PROMISE),
+    (wrong_move::NAME, wrong_move::PROMISE),
     (premature_claim::NAME, premature_claim::PROMISE),
     (minority_leader::NAME, minority_leader::PROMISE),
     (replay_divergence::NAME, replay_divergence::PROMISE),
@@ -215,6 +217,7 @@ pub(crate) struct GroundTruth {
     pub(crate) ledger: transactions::Ledger,
     pub(crate) groups: GroupLedger,
     pub(crate) reassignments: reassignments::Reassignments,
+    pub(crate) balancing: wrong_move::Balancing,
 }
 
 /// Calls `update` with the run's ground truth, if the run is observed.
@@ -277,6 +280,7 @@ impl GroundTruth {
             ledger: transactions::Ledger::default(),
             groups: GroupLedger::default(),
             reassignments: reassignments::Reassignments::default(),
+            balancing: wrong_move::Balancing::default(),
             min_isrs: BTreeMap::new(),
             min_isr_requests: BTreeSet::new(),
             applied: -1,

@@ -20,15 +20,14 @@ impl Reassignments {
         self.0.extend(replicas.map(|it| (dir, it)));
     }
 
-    /// The first rule that one change breaks. The requests of a user's application are unknown.
-    pub(super) fn broken_rule(
+    /// Checks one change. Returns its target if no client has asked for that, or the broken rule.
+    pub(super) fn check(
         &self,
         dir: &str,
         (before, now): (&PartitionImage, &PartitionImage),
-        knows_requests: bool,
-    ) -> Option<&'static str> {
+    ) -> Result<Option<Vec<i32>>, &'static str> {
         if now.partition_epoch != before.partition_epoch + 1 {
-            return None;
+            return Ok(None);
         }
         let target = without(now, &now.removing_replicas);
         let originals = without(before, &before.adding_replicas);
@@ -36,11 +35,11 @@ impl Reassignments {
             originals.contains(id) || now.adding_replicas.contains(id) || now.is_in_sync(*id)
         };
         if !target.iter().all(is_accounted_for) {
-            return Some("a replica counts as added before it is in the ISR");
+            return Err("a replica counts as added before it is in the ISR");
         }
         let is_requested = target == without(before, &before.removing_replicas)
             || target == originals && *now.replicas == *originals
-            || self.0.contains(&(dir.to_owned(), target));
-        (knows_requests && !is_requested).then_some("no client has asked for these replicas")
+            || self.0.contains(&(dir.to_owned(), target.clone()));
+        Ok((!is_requested).then_some(target))
     }
 }

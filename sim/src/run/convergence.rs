@@ -14,7 +14,7 @@ use ottla_client::{
 use super::harness::Harness;
 use crate::{
     event::{Replica, TopicPartition, WorkloadEvent, batches, first_divergence},
-    ground_truth,
+    ground_truth::{self, wrong_move},
     io::SimIo,
     workload::consumer,
 };
@@ -30,6 +30,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const HEALTHY_RESPONSES: u32 = 10;
 /// How long a partition may be leaderless before the operator checks for a replaced disk.
 const UNCLEAN_ELECTION_DELAY: Duration = Duration::from_secs(20);
+
+/// How long self-balancing must have nothing to do. With `ottla.balancer.interval.ms` of up to 200,
+/// this exceeds its warm-up and the time for which it leaves a moved partition alone.
+const BALANCED_TIME: Duration = Duration::from_secs(20);
 
 /// The on-disk state of all replicas of a partition.
 struct PartitionReplicas {
@@ -81,9 +85,24 @@ impl Harness {
         self.expect_within(CONVERGENCE_TIMEOUT, offline).await;
     }
 
+    /// Waits until self-balancing has reached its goals, and stays at rest.
+    pub(super) async fn wait_for_balance(&self) {
+        let unfinished = || {
+            let now = self.world().clock().now();
+            let since = now.saturating_sub(BALANCED_TIME.as_nanos() as u64);
+            let detail = ground_truth::with(|it| it.balancing.unfinished_since(since))??;
+            Some((wrong_move::NAME, detail))
+        };
+        if self.scenario().balances_itself() {
+            let limit = CONVERGENCE_TIMEOUT + BALANCED_TIME;
+            self.expect_within(limit, unfinished).await;
+        }
+    }
+
     /// Waits until reassignments and leader balancing are complete. Reports a violation on timeout.
     /// The admin clients must have stopped.
     pub(super) async fn wait_for_reassignments(&self) {
+        self.wait_for_balance().await;
         let pending = RefCell::new(String::new());
         if !self.is_single_node()
             && !self

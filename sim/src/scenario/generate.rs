@@ -325,6 +325,7 @@ impl Scenario {
         scenario.maybe_rot(seed);
         scenario.maybe_lose_dead_letters(seed);
         scenario.maybe_add_mistakes(seed);
+        scenario.maybe_balance(seed);
         scenario.maybe_remove_faults(seed);
         scenario
     }

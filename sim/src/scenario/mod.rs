@@ -5,6 +5,7 @@
 //! generated scenario, so every failure can be saved as a file.
 
 mod aim;
+mod balancing;
 pub(crate) mod client_config;
 mod cluster;
 mod compaction;

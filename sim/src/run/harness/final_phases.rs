@@ -128,6 +128,7 @@ impl Harness {
 
     /// The liveness checks that follow the workload's last write.
     async fn check_idle_cluster(&self, settling_since: u64) {
+        self.wait_for_balance().await;
         let has_group = self.workload().members > 0;
         if has_group && self.scenario().expect.idle_checks {
             self.check_group_stays_stable(settling_since).await;

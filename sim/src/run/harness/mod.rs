@@ -239,9 +239,10 @@ impl Harness {
         &self.inner.scenario.workload
     }
 
-    /// Whether there are no faults, and no operator moves the coordinators and leaders.
+    /// Whether there are no faults, and nothing moves the coordinators and leaders.
     pub(super) fn is_undisturbed(&self) -> bool {
-        self.scenario().is_fault_free() && self.workload().operators == 0
+        let moves = self.workload().operators > 0 || self.scenario().balances_itself();
+        self.scenario().is_fault_free() && !moves
     }
 
     pub(super) fn expects_damage(&self) -> bool {
