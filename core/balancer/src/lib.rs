@@ -29,6 +29,7 @@ pub use self::{
     machine::{Balancer, Decision},
     notes::{Move, Notes, Obstacle, PAUSED, Reason, is_state_key},
     report::{Directory, Report},
+    requests::OWN_RATE,
     sampler::{PartitionSample, Sampler, TopicSample},
     settings::{ENABLE, InvalidSetting, KEYS, Settings},
 };

@@ -79,7 +79,7 @@ pub struct Balancer {
     brokers: BTreeMap<i32, (Option<i64>, Instant)>,
     /// The moves that this controller has seen start, and the id of each one's topic.
     started: BTreeMap<Move, Uuid>,
-    /// When a partition's replica or leadership last moved.
+    /// When a partition's replica or leadership last moved to even out the load.
     moved: BTreeMap<((Uuid, i32), Cargo), Instant>,
     /// When the controller last rejected a partition's move.
     rejected: BTreeMap<(Uuid, i32), Instant>,
@@ -320,7 +320,9 @@ impl Balancer {
             self.moved.insert((key, Cargo::Leadership), now);
             return;
         }
-        self.moved.insert((key, Cargo::Replica), now);
+        if one.reason == Reason::Load {
+            self.moved.insert((key, Cargo::Replica), now);
+        }
         let directory = partition.replica(one.from).map(|it| it.directory);
         let transfer = Transfer {
             from: (one.from, directory.unwrap_or_default()),

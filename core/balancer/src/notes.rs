@@ -111,7 +111,7 @@ impl fmt::Display for Obstacle {
                 "cannot be emptied: a partition has another replica on an unregistered broker"
             }
             Self::DiskFull => {
-                "has a disk above ottla.balancer.disk.max.percent, and no replica can leave it"
+                "has a disk above ottla.balancer.disk.max.percent, and nothing more can move off it"
             }
             Self::NoRoom => {
                 "gets no replicas: a disk is within 10 points of ottla.balancer.disk.max.percent"

@@ -30,7 +30,7 @@ use ottla_wire::{
 use crate::{Decision, Move, Notes};
 
 /// With a side appended, the key of the rate that the balancer has set there.
-const OWN_RATE: &str = "ottla.rebalance.auto.rate.";
+pub const OWN_RATE: &str = "ottla.rebalance.auto.rate.";
 
 const SET: i8 = 0;
 const DELETE: i8 = 1;

@@ -104,7 +104,10 @@ pub(crate) async fn show(admin: &Admin<RealIo>, json: bool) -> Result<(), Failur
         ),
     })?;
     for blocked in &status.blocked {
-        tool::print(&format!("blocked: {}", blocked.explanation))?;
+        tool::print(&format!(
+            "blocked: {} ({})",
+            blocked.explanation, blocked.obstacle
+        ))?;
     }
     let row = |one: &MoveStatus| {
         let name = format!("{}-{}", one.topic, one.partition);

@@ -64,7 +64,9 @@ def balancer_fills_a_new_broker_and_empties_a_cordoned_one(cluster: Cluster) -> 
     start(cluster)
     host = cluster[1]
     assert "expected true or false" in host.run("ottla config set ottla.balancer.enable=yes", status=1)
-    assert "only these cluster-wide keys" in host.run("ottla config set ottla.balancer.enabled=true", status=1)
+    assert "The balancer's keys are" in host.run("ottla config set ottla.balancer.enabled=true", status=1)
+    assert "name no broker" in host.run("ottla config set ottla.balancer.enable=true --broker 1", status=1)
+    assert "controllers' files" in host.run("ottla config set ottla.max.partitions.per.broker=20", status=1)
     host.run(f"{ENABLE} ottla.balancer.throttle.rate=2000000")
     cluster[4].start()
     await_move(host, "load")

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use ottla_core::random::SplitMix;
 
-use super::{Cargo, Planner, Vector, dot, evacuation::Spread};
+use super::{Cargo, Item, Planner, Vector, dot, evacuation::Spread};
 use crate::{Obstacle, Reason};
 
 /// A broker offers this many of its heaviest partitions in a round, and as many random ones. So the
@@ -20,10 +20,9 @@ const OFFERED: usize = 128;
 const STARVED_SHARE: f64 = 0.8;
 
 impl Planner<'_> {
-    /// Whether a partition is healthy, and may move for the sake of balance.
-    fn is_free(&self, item: usize, cargo: Cargo) -> bool {
-        let item = &self.items[item];
-        item.has_full_isr && !item.is_held[cargo as usize] && item.can_move()
+    /// Whether a partition is healthy, and may move although no broker's state demands it.
+    fn is_free(&self, item: usize) -> bool {
+        self.items[item].has_full_isr && self.items[item].can_move()
     }
 
     fn open_nodes(&self) -> impl Iterator<Item = usize> {
@@ -39,7 +38,7 @@ impl Planner<'_> {
         }
         for item in core::mem::take(&mut self.crowded) {
             if self.has_slot()
-                && self.is_free(item, Cargo::Replica)
+                && self.is_free(item)
                 && let Some(from) = self.crowding_replica(item, &racks)
                 && let Ok(to) = self.destination(item, from, Spread::Better)
             {
@@ -99,8 +98,11 @@ impl Planner<'_> {
     /// The items that `from` offers. Equal ones are in random order, which spreads each topic.
     fn offers(&self, cargo: Cargo, from: usize, random: &mut SplitMix) -> Vec<usize> {
         let is_offered = |item: &&usize| {
-            let leads = self.items[**item].leader == from;
-            (cargo == Cargo::Replica || leads) && self.is_free(**item, cargo)
+            let Item {
+                leader, is_held, ..
+            } = self.items[**item];
+            let has_cargo = cargo == Cargo::Replica || leader == from;
+            has_cargo && !is_held[cargo as usize] && self.is_free(**item)
         };
         let entry = |item: &usize| {
             let weight = self.shares(cargo, self.items[*item].weight(cargo));

@@ -309,7 +309,7 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// Keeps a partition's replicas or leadership from moving, unless a broker's state demands it.
+    /// Keeps a partition's replicas or leadership from moving to even out the load.
     pub(crate) fn hold(&mut self, partition: (Uuid, i32), cargo: Cargo) {
         if let Some(item) = self.item(partition) {
             item.is_held[cargo as usize] = true;

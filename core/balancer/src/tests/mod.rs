@@ -89,6 +89,23 @@ fn broker_that_restarts_keeps_its_replicas_and_a_dead_one_loses_them() {
 }
 
 #[test]
+fn dead_broker_that_returns_gets_its_rack_and_its_share_back_without_a_cooldown() {
+    for (racks, reason, expected) in [(3, Reason::Rack, 12), (0, Reason::Load, 9)] {
+        let mut world = World::new(0, 4, racks);
+        world.create_evenly(12, 3, sized(1));
+        world.run(40);
+        world.set_active(1, false);
+        world.run(17);
+        assert_eq!(replicas(&world)[1], 0);
+        world.history.clear();
+        world.set_active(1, true);
+        world.run(3);
+        assert_eq!(replicas(&world)[1], expected);
+        assert_eq!(count(&world, reason) as u64, expected);
+    }
+}
+
+#[test]
 fn cordoned_broker_is_emptied_across_controller_failovers() {
     let mut world = cluster(4, 0);
     world.broker(2).is_cordoned = true;

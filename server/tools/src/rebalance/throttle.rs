@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use ottla_balancer::OWN_RATE;
 use ottla_client::{
     ErrorCode, Str, TopicPartition,
     admin::{ConfigAlteration, ConfigResource, ConfigSource, ResourceType},
@@ -28,6 +29,8 @@ pub(super) struct Throttle<'a> {
     view: &'a View,
     lists: Lists,
     rates: [ClusterRate; 2],
+    /// Whether self-balancing has set a rate. It is restored like the operator's, but silently.
+    has_balancers_rate: bool,
 }
 
 fn cluster() -> ConfigResource {
@@ -69,7 +72,18 @@ impl<'a> Throttle<'a> {
             .map(|it| (it.name.to_string(), it.value.as_ref().map(Str::to_string)))
             .collect();
         let rates = SIDES.map(|side| ClusterRate::read(side, &configs));
-        Ok(Self { view, lists, rates })
+        Ok(Self {
+            view,
+            lists,
+            rates,
+            has_balancers_rate: configs.keys().any(|it| it.starts_with(OWN_RATE)),
+        })
+    }
+
+    fn operators_rates(&self) -> impl Iterator<Item = (String, &String)> {
+        let sides = SIDES.into_iter().zip(&self.rates);
+        let sides = sides.filter(|_| !self.has_balancers_rate);
+        sides.filter_map(|(side, rate)| Some((rate_key(side), rate.operators.as_ref()?)))
     }
 
     /// Whether a run has set the rates, and none has restored them.
@@ -80,10 +94,8 @@ impl<'a> Throttle<'a> {
     /// Sets the rates. Warns of the operator's rates, which they replace or cannot replace.
     pub(super) async fn set_rates(&self, rate: u64) -> Result<(), Failure> {
         let keys = SIDES.map(|side| Str::from(rate_key(side)));
-        for (key, side) in keys.iter().zip(&self.rates) {
-            if let Some(rate) = &side.operators {
-                tool::warn(&format!("{key}={rate} is replaced until the moves end"));
-            }
+        for (key, rate) in self.operators_rates() {
+            tool::warn(&format!("{key}={rate} is replaced until the moves end"));
         }
         self.alter_rates(Some(rate)).await?;
         for id in self.view.log_dirs.keys() {
@@ -135,10 +147,8 @@ impl<'a> Throttle<'a> {
         self.alter_lists(&lists).await?;
         if self.has_rates() && !needs_rates {
             self.alter_rates(None).await?;
-            for (side, rate) in SIDES.into_iter().zip(&self.rates) {
-                if let Some(rate) = &rate.operators {
-                    tool::print(&format!("your {}={rate} is in effect", rate_key(side)))?;
-                }
+            for (key, rate) in self.operators_rates() {
+                tool::print(&format!("your {key}={rate} is in effect"))?;
             }
         }
         Ok(!needs_rates && (self.has_rates() || lists != self.lists))

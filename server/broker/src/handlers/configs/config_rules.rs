@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use ottla_balancer::{KEYS, Settings};
 use ottla_core::{
     config::{Entries, Layers, rules},
+    controller::PARTITIONS_PER_BROKER_KEY,
     metadata::{ConfigResource, ResourceType},
 };
 use ottla_io::Io;
@@ -114,7 +115,7 @@ async fn check_all<I: Io>(
     if let Some(error) = cordoned.and_then(|list| cordons::check(broker, context, name, list)) {
         return Some((name.clone(), error));
     }
-    if let Some(message) = check_balancer(name, &change) {
+    if let Some(message) = check_own_keys(name, &change) {
         return Some((name.clone(), (ErrorCode::InvalidRequest, message.into())));
     }
     let message = match check(broker, context, name, &change) {
@@ -126,18 +127,23 @@ async fn check_all<I: Io>(
     Some((name.clone(), (ErrorCode::InvalidRequest, message?)))
 }
 
-/// Checks the new values of the balancer's keys, which the controller treats as unknown.
-fn check_balancer(name: &str, change: impl FnOnce(&mut Entries)) -> Option<String> {
+/// Checks the new values of Ottla's own keys, which the controller treats as unknown.
+fn check_own_keys(name: &str, change: impl FnOnce(&mut Entries)) -> Option<String> {
     let mut set = Entries::new();
     change(&mut set);
-    let mut keys = set.keys().filter(|it| it.starts_with("ottla.balancer."));
-    if let Some(key) = keys.find(|it| !name.is_empty() || !KEYS.contains(&it.as_str())) {
-        let keys = KEYS.join(", ");
-        return Some(format!(
-            "Cannot set {key}. The balancer has only these cluster-wide keys: {keys}"
-        ));
-    }
-    Settings::read(&[&set]).err().map(|it| it.to_string())
+    let rejection = |key: &String| {
+        let why = match key.starts_with("ottla.balancer.") {
+            _ if key == PARTITIONS_PER_BROKER_KEY => "It belongs in the controllers' files".into(),
+            true if !KEYS.contains(&key.as_str()) => {
+                format!("The balancer's keys are {}", KEYS.join(", "))
+            }
+            true if !name.is_empty() => "It is cluster-wide, so name no broker".into(),
+            _ => return None,
+        };
+        Some(format!("Cannot set {key}. {why}."))
+    };
+    let invalid = || Settings::read(&[&set]).err().map(|it| it.to_string());
+    set.keys().find_map(rejection).or_else(invalid)
 }
 
 /// Applies `change` to a copy of the resource's entries. Returns the error, if any.
