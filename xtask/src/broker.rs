@@ -181,6 +181,16 @@ impl Broker {
         build: &Path,
         settings: &str,
     ) -> Result<Vec<Self>, Failure> {
+        Self::start_three_each(paths, hosts, build, [settings; 3])
+    }
+
+    /// Like [`Broker::start_three`], with separate settings for each node.
+    pub(crate) fn start_three_each(
+        paths: &InteropPaths,
+        hosts: &[Rc<Host>],
+        build: &Path,
+        settings: [&str; 3],
+    ) -> Result<Vec<Self>, Failure> {
         let tools = || Command::new(build);
         let name = if build == binary() {
             "data"
@@ -204,7 +214,7 @@ impl Broker {
         settings: &str,
     ) -> Result<Vec<Self>, Failure> {
         let tools = || Command::new(paths.kafka());
-        Self::start_cluster(paths, hosts, ("kafka-data", settings), tools, |file| {
+        Self::start_cluster(paths, hosts, ("kafka-data", [settings; 3]), tools, |file| {
             kafka_server(paths.kafka(), file)
         })
     }
@@ -214,7 +224,7 @@ impl Broker {
     fn start_cluster<C: Fn() -> Command + 'static>(
         paths: &InteropPaths,
         hosts: &[Rc<Host>],
-        (name, settings): (&str, &str),
+        (name, settings): (&str, [&str; 3]),
         tools: impl Fn() -> Command,
         server: impl Fn(PathBuf) -> C,
     ) -> Result<Vec<Self>, Failure> {
@@ -228,7 +238,7 @@ impl Broker {
             .map(|(id, (_, controller))| format!("{id}@{controller}"))
             .collect();
         let mut nodes = Vec::new();
-        for (id, (address, controller)) in (1..).zip(&ports) {
+        for ((id, (address, controller)), settings) in (1..).zip(&ports).zip(settings) {
             let host = hosts.get(id - 1).cloned();
             let data = match host.as_deref().and_then(Host::data) {
                 Some(data) => data,
@@ -372,6 +382,11 @@ impl Broker {
 
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
+    }
+
+    /// `None` while the process runs.
+    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.child.try_wait().ok()?
     }
 
     /// The errors that this process has written to its standard error.

@@ -47,6 +47,8 @@ usage: cargo xtask COMMAND
             [--against kafka,klite] [--rows ROW,...] [--pairs N] [--json FILE] [--write] [--list]
   scale     creation, idle cost, fail-over, restarts and deletion with ever more partitions
             [--partitions N,...] [--against kafka]
+  soak      an hour of mixed load; memory, descriptors, threads and disk use must level off
+            [--time SECONDS] [--ottla FILE]
   counts    instructions, allocations, copies, system calls and disk operations, each within its limit
             [--only GROUP,...] [--write REASON]
   check     formatting, clippy, compat and docs, warnings denied
@@ -81,6 +83,7 @@ fn main() -> ExitCode {
         "test" => test::run(&rest),
         "bench" => bench::run(&rest),
         "scale" => bench::scale(&rest),
+        "soak" => bench::soak(&rest),
         "counts" => counts::run(&rest),
         "check" => check::run(),
         "all" => all::run(&rest),

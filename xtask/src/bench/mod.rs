@@ -36,6 +36,7 @@ mod report;
 mod rows;
 mod run;
 mod scale;
+mod soak;
 mod stored;
 mod throttle;
 mod transactions;
@@ -45,8 +46,8 @@ mod warm_rows;
 
 use std::{fs, path::PathBuf};
 
-pub(crate) use self::scale::scale;
 use self::{contenders::Contender, report::Report, rows::Row, run::Bench};
+pub(crate) use self::{scale::scale, soak::soak};
 use crate::process::{Failure, root};
 
 const USAGE: &str = "\

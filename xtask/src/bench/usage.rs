@@ -1,6 +1,6 @@
-//! Reads a process's resource use from `/proc` (see proc(5)).
+//! Reads a process's resource use from `/proc` (see proc(5)), and a directory's disk use.
 
-use std::{fs, iter::Sum};
+use std::{fs, iter::Sum, os::unix::fs::MetadataExt, path::Path};
 
 use serde::Serialize;
 
@@ -38,6 +38,41 @@ impl Sum for Usage {
             written_bytes: sum.written_bytes + one.written_bytes,
         })
     }
+}
+
+/// What a directory holds, with its subdirectories.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct DiskUse {
+    pub(super) allocated_bytes: u64,
+    /// Directories count as files.
+    pub(super) files: u64,
+}
+
+impl DiskUse {
+    /// Skips the files that are deleted meanwhile.
+    pub(super) fn of(dir: &Path) -> Self {
+        let (mut total, mut dirs) = (Self::default(), vec![dir.to_owned()]);
+        while let Some(dir) = dirs.pop() {
+            for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+                let Ok(metadata) = entry.metadata() else {
+                    continue;
+                };
+                total.allocated_bytes += metadata.blocks() * 512;
+                total.files += 1;
+                dirs.extend(metadata.is_dir().then(|| entry.path()));
+            }
+        }
+        total
+    }
+}
+
+/// The number of open file descriptors.
+pub(super) fn descriptors(pid: u32) -> usize {
+    fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count)
+}
+
+pub(super) fn threads(pid: u32) -> f64 {
+    field(&read(pid, "status"), "Threads:")
 }
 
 /// User and system time of all child processes that have exited.
