@@ -360,6 +360,10 @@ pub const FENCING_RETRY_DELAY: core::time::Duration = core::time::Duration::from
 /// each.
 pub const REPLICA_FETCH_CONNECTIONS: u32 = 8;
 
+/// The partitions that a follower lists in one Fetch request, so that the leader responds in time.
+#[doc(hidden)]
+pub const REPLICA_FETCH_ENTRIES_MAX: usize = 25_000;
+
 /// The timeout for connecting to another node, and for its response beyond the request's maximum
 /// wait.
 pub const REPLICA_RESPONSE_TIMEOUT: core::time::Duration = core::time::Duration::from_secs(2);
@@ -603,7 +607,7 @@ pub const RESPONSE_COPIED_BYTES_MAX: usize = 120 << 20;
 #[doc(hidden)]
 pub const SHARE_SESSIONS_PARTITIONS_MAX: usize = 4_000_000;
 
-/// Partitions of one fetch session, about 250 bytes each. A fetcher with more partitions sends full
+/// Partitions of a consumer's fetch session, about 250 bytes each. One with more sends full
 /// fetch requests without a session.
 pub const FETCH_SESSION_PARTITIONS_MAX: usize = 50_000;
 

@@ -110,6 +110,8 @@ marks! {
         FETCH_SESSION_UNKNOWN: "a fetch refers to an unknown session",
         FETCH_SESSION_EVICTED: "a fetch session is evicted",
         FETCH_SESSION_REFUSED: "the cache has no slot for a new fetch session",
+        FOLLOWER_PARKED: "a follower's fetch session stops serving an idle partition",
+        FOLLOWER_SESSION_SILENT: "a follower's fetch session falls silent, and its parked partitions are resumed",
         GROUP_SESSION_EXPIRED: "a member's session expires",
         GROUP_SESSION_EXPIRED_IN_REBALANCE: "a member's session expires while its group rebalances",
         GROUP_MEMBER_LEFT_BEHIND: "a rebalance ends without a member that did not join in time",

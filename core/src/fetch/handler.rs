@@ -41,17 +41,26 @@ impl<K> Default for FetchSessionHandler<K> {
 impl<K: Clone + Ord> FetchSessionHandler<K> {
     /// Builds the next request from the full set of partitions to fetch.
     pub fn build_request(&mut self, next: BTreeMap<K, PartitionRequest>) -> SessionRequest<K> {
-        let is_cached = |key: &K, next: &PartitionRequest| self.cached.get(key) == Some(next);
-        let changed = next.iter().filter(|(key, it)| !is_cached(key, it));
         let removed = self.cached.keys().filter(|key| !next.contains_key(key));
-        let request = SessionRequest {
+        let removed = removed.cloned().collect();
+        self.build_update(next.into_iter().collect(), removed)
+    }
+
+    /// Builds the next request from the changes since the last one. No key may be in both lists.
+    /// Unless [`Self::is_incremental`], `next` must have all partitions.
+    pub fn build_update(
+        &mut self,
+        mut next: Vec<(K, PartitionRequest)>,
+        mut removed: Vec<K>,
+    ) -> SessionRequest<K> {
+        removed.retain(|key| self.cached.remove(key).is_some());
+        next.retain(|(key, it)| self.cached.insert(key.clone(), *it) != Some(*it));
+        SessionRequest {
             session_id: self.id,
             epoch: self.epoch,
-            partitions: changed.map(|(key, it)| (key.clone(), *it)).collect(),
-            forgotten: removed.cloned().collect(),
-        };
-        self.cached = next;
-        request
+            partitions: next,
+            forgotten: removed,
+        }
     }
 
     /// Whether the response to the last request omits unchanged partitions.

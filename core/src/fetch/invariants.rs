@@ -3,8 +3,7 @@
 //! The simulator runs them at every fetch, so they compare sizes and inspect only the session that
 //! the call used.
 
-use super::{INITIAL_EPOCH, INVALID_SESSION_ID, Sessions};
-use crate::limits::FETCH_SESSION_PARTITIONS_MAX;
+use super::{INITIAL_EPOCH, INVALID_SESSION_ID, Sessions, partitions_max};
 
 impl<K> Sessions<K> {
     /// Panics if the cache, or the session `id` if it exists, is inconsistent.
@@ -32,10 +31,13 @@ impl<K> Sessions<K> {
             session.epoch
         );
         let (partitions, ordered) = (session.partitions.len(), session.order.len());
+        let cached = session.partitions.values();
+        let served = cached.filter(|it| it.position.is_some()).count();
+        let limit = partitions_max(session.privileged);
         assert!(
-            partitions == ordered && partitions <= FETCH_SESSION_PARTITIONS_MAX,
-            "session {id} has {partitions} partitions and {ordered} in its serving order, \
-             with a limit of {FETCH_SESSION_PARTITIONS_MAX}"
+            served == ordered && partitions <= limit,
+            "session {id} serves {served} of {partitions} partitions and has {ordered} in its \
+             serving order, with a limit of {limit}"
         );
         assert_eq!(
             session.eviction_key,

@@ -28,6 +28,7 @@ use crate::{
 mod completion;
 mod handler;
 mod invariants;
+mod parking;
 #[cfg(test)]
 mod tests;
 
@@ -125,12 +126,23 @@ pub struct Request<K> {
 /// An accepted request, merged with its session (Kafka's `FetchContext`).
 #[derive(Clone, Debug)]
 pub struct Context<K> {
-    /// All partitions to read, in serving order.
+    /// All partitions to read, in serving order. Parked ones are left out.
     pub partitions: Vec<(K, PartitionRequest)>,
     kind: Kind,
+    parked: usize,
+    replaced: Vec<K>,
 }
 
 impl<K> Context<K> {
+    fn new(partitions: Vec<(K, PartitionRequest)>, kind: Kind) -> Self {
+        Self {
+            partitions,
+            kind,
+            parked: 0,
+            replaced: Vec::new(),
+        }
+    }
+
     /// Whether the request continues a session. If so, the response omits unchanged partitions.
     #[must_use]
     pub fn is_incremental(&self) -> bool {
@@ -200,7 +212,8 @@ struct Session<K> {
 
 #[derive(Clone, Copy, Debug)]
 struct CachedPartition {
-    position: u64,
+    /// Its key in the serving order, unless it is parked.
+    position: Option<u64>,
     params: PartitionRequest,
     high_watermark: i64,
     log_start: i64,
@@ -272,10 +285,7 @@ impl<K: Clone + Ord> Sessions<K> {
                     privileged: request.privileged,
                 }
             };
-            return Ok(Context {
-                partitions: request.partitions,
-                kind,
-            });
+            return Ok(Context::new(request.partitions, kind));
         }
         let id = request.session_id;
         let session = self.sessions.get_mut(&id).ok_or_else(|| {
@@ -294,6 +304,9 @@ impl<K: Clone + Ord> Sessions<K> {
                 request: request.uses_topic_ids,
             });
         }
+        let named = request.partitions.iter().map(|it| &it.0);
+        let replaced = named.chain(&request.forgotten);
+        let replaced = Vec::from_iter(replaced.filter(|it| session.is_parked(it)).cloned());
         for (key, params) in &request.partitions {
             session.upsert(key, *params);
         }
@@ -302,12 +315,9 @@ impl<K: Clone + Ord> Sessions<K> {
         }
         if session.partitions.is_empty() {
             self.remove(id);
-            return Ok(Context {
-                partitions: request.partitions,
-                kind: Kind::Sessionless,
-            });
+            return Ok(Context::new(request.partitions, Kind::Sessionless));
         }
-        let is_too_large = session.partitions.len() > FETCH_SESSION_PARTITIONS_MAX;
+        let is_too_large = session.partitions.len() > partitions_max(session.privileged);
         let grew = !request.partitions.is_empty();
         if is_too_large || grew && self.partitions() > FETCH_SESSIONS_PARTITIONS_MAX {
             return Ok(self.close_oversized(id));
@@ -320,10 +330,13 @@ impl<K: Clone + Ord> Sessions<K> {
         session.epoch = next_epoch(session.epoch);
         let next_epoch = session.epoch;
         let partitions = session.requests();
+        let parked = session.partitions.len() - partitions.len();
         self.touch(id, now);
         Ok(Context {
             partitions,
             kind: Kind::Incremental { id, next_epoch },
+            parked,
+            replaced,
         })
     }
 
@@ -412,7 +425,7 @@ impl<K: Clone + Ord> Sessions<K> {
         privileged: bool,
     ) -> i32 {
         let size = context.partitions.len();
-        if size > FETCH_SESSION_PARTITIONS_MAX {
+        if size > partitions_max(privileged) {
             return INVALID_SESSION_ID;
         }
         while self.sessions.len() >= self.slots_max
@@ -449,12 +462,14 @@ impl<K: Clone + Ord> Sessions<K> {
     /// Closes a session that has grown too large. The fetcher gets one full response without a
     /// session id.
     fn close_oversized(&mut self, id: i32) -> Context<K> {
-        let partitions = self.sessions.get(&id).map(Session::requests);
+        let partitions = self.sessions.get_mut(&id).map(|session| {
+            for key in session.parked_keys() {
+                session.resume(&key);
+            }
+            session.requests()
+        });
         self.remove(id);
-        Context {
-            partitions: partitions.unwrap_or_default(),
-            kind: Kind::Sessionless,
-        }
+        Context::new(partitions.unwrap_or_default(), Kind::Sessionless)
     }
 
     fn remove(&mut self, id: i32) {
@@ -515,7 +530,7 @@ impl<K: Clone + Ord> Sessions<K> {
 }
 
 impl<K: Clone + Ord> Session<K> {
-    /// All partitions, in serving order.
+    /// The partitions that are not parked, in serving order.
     fn requests(&self) -> Vec<(K, PartitionRequest)> {
         self.order
             .values()
@@ -524,6 +539,7 @@ impl<K: Clone + Ord> Session<K> {
     }
 
     fn upsert(&mut self, key: &K, params: PartitionRequest) {
+        self.resume(key);
         if let Some(cached) = self.partitions.get_mut(key) {
             cached.params = params;
             return;
@@ -532,7 +548,7 @@ impl<K: Clone + Ord> Session<K> {
         self.next_position += 1;
         self.order.insert(position, key.clone());
         let cached = CachedPartition {
-            position,
+            position: Some(position),
             params,
             high_watermark: -1,
             log_start: -1,
@@ -541,8 +557,8 @@ impl<K: Clone + Ord> Session<K> {
     }
 
     fn forget(&mut self, key: &K) {
-        if let Some(cached) = self.partitions.remove(key) {
-            self.order.remove(&cached.position);
+        if let Some(position) = self.partitions.remove(key).and_then(|it| it.position) {
+            self.order.remove(&position);
         }
     }
 
@@ -586,10 +602,19 @@ impl<K: Clone + Ord> Session<K> {
         };
         let position = self.next_position;
         self.next_position += 1;
-        if let Some(key) = self.order.remove(&cached.position) {
+        if let Some(key) = cached.position.and_then(|it| self.order.remove(&it)) {
             self.order.insert(position, key);
+            cached.position = Some(position);
         }
-        cached.position = position;
+    }
+}
+
+/// A follower's session is bounded only by the cache: without one, each of its requests would list
+/// every partition.
+fn partitions_max(privileged: bool) -> usize {
+    match privileged {
+        true => FETCH_SESSIONS_PARTITIONS_MAX,
+        false => FETCH_SESSION_PARTITIONS_MAX,
     }
 }
 

@@ -470,3 +470,35 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn requests_skip_a_parked_partition_until_it_is_resumed_or_changed() {
+    let mut sessions = Sessions::new(2, IDLE);
+    let full = request(0, INITIAL_EPOCH, &[1, 2, 3, 4]);
+    assert_eq!(open(&mut sessions, at(0), full, 7), 7);
+    let first = sessions.begin(at(1), request(7, 1, &[])).unwrap();
+    sessions.park(&first, [1, 2, 3, 4]);
+    let idle = sessions.begin(at(2), request(7, 2, &[])).unwrap();
+    assert_eq!((keys(&idle), idle.parked()), (vec![], 4));
+    let mut changing = request(7, 3, &[2]);
+    changing.forgotten = vec![3];
+    let mut context = sessions.begin(at(3), changing).unwrap();
+    assert_eq!((keys(&context), context.replaced()), (vec![2], &[2, 3][..]));
+    // An earlier request has judged the entry before its change.
+    sessions.park(&idle, [2]);
+    sessions.resume(&mut context, [2, 3, 4]);
+    assert_eq!(keys(&context), [2, 4]);
+    sessions.resume_all(&mut context);
+    assert_eq!(keys(&context), [2, 4, 1]);
+    let next = sessions.begin(at(4), request(7, 4, &[])).unwrap();
+    assert_eq!((keys(&next), next.parked()), (vec![2, 4, 1], 0));
+}
+
+#[test]
+fn session_of_a_follower_may_be_larger_than_that_of_a_consumer() {
+    let mut sessions = Sessions::new(2, IDLE);
+    let all = Vec::from_iter(0..=u32::try_from(FETCH_SESSION_PARTITIONS_MAX).unwrap());
+    let mut full = request(0, INITIAL_EPOCH, &all);
+    full.privileged = true;
+    assert_eq!(open(&mut sessions, at(0), full, 7), 7);
+}

@@ -28,6 +28,8 @@ mod isr;
 #[doc(hidden)]
 pub mod leadership;
 mod loss;
+#[doc(hidden)]
+pub mod parking;
 pub(crate) mod probe;
 mod query;
 mod rejoin;
@@ -196,6 +198,18 @@ pub enum Input {
     Transaction(Box<TransactionInput>),
     /// A result from tiered storage.
     Remote(Box<RemoteInput>),
+    /// The follower's fetch session no longer reports its fetches; see [`parking`].
+    FollowerParked {
+        /// The follower's node id.
+        replica: i32,
+    },
+    /// Ends [`Input::FollowerParked`].
+    FollowerResumed {
+        /// The follower's node id.
+        replica: i32,
+        /// When its session last repeated the parked fetch.
+        last_fetch: Instant,
+    },
 }
 
 /// An action for the driver to execute.
@@ -439,6 +453,11 @@ impl Partition {
                 }
                 self.maybe_alter_isr(now, out);
             }
+            Input::FollowerParked { replica } => self.replication.park(replica),
+            Input::FollowerResumed {
+                replica,
+                last_fetch,
+            } => self.replication.resume(replica, last_fetch),
             Input::IsrAnswered { to, answer } => self.on_alter_isr_response(now, &to, answer, out),
             Input::DeleteRecords { from, before } => self.delete_records(from, before, out),
             Input::Transaction(input) => self.on_transaction_input(now, *input, out),

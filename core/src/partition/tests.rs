@@ -18,6 +18,7 @@ use crate::{limits::BACKGROUND_SYNC_INTERVAL, log::FileName, time::Duration};
 
 mod leadership;
 mod metadata;
+mod parking;
 mod remote;
 mod replicas;
 mod transactions;

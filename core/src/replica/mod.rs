@@ -307,6 +307,24 @@ impl Replica {
         log_state
     }
 
+    /// The end of the committed records and the epoch of the last one, if the log is open and has
+    /// any. A removal that was interrupted has left no checkpoint, so then all records count.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn committed_end(&self) -> Option<partition::EpochEnd> {
+        let partition = self.partition()?;
+        let offsets = partition.offsets();
+        let end_offset = match offsets.high_watermark {
+            known if known > offsets.log_start || self.is_configured => known,
+            _ => offsets.log_end,
+        };
+        let leader_epoch = partition.epoch_for(end_offset - 1);
+        (end_offset > offsets.log_start && leader_epoch >= 0).then_some(partition::EpochEnd {
+            leader_epoch,
+            end_offset,
+        })
+    }
+
     /// The log start offset in the checkpoint file.
     #[must_use]
     pub fn checkpointed_log_start(&self) -> i64 {

@@ -70,6 +70,30 @@ pub struct Replica {
     fetch_sent_after: Instant,
     /// Its fetch offset, while it is copying the log from its start.
     copy_offset: Option<i64>,
+    /// Whether it counts as caught up without fetching; see [`crate::partition::parking`].
+    is_parked: bool,
+}
+
+impl Replica {
+    /// A replica that has not fetched in this epoch.
+    fn new(id: i32, counts: bool, now: Instant) -> Self {
+        Self {
+            id,
+            durable_end: None,
+            log_start: 0,
+            broker_epoch: -1,
+            counts,
+            caught_up_at: now,
+            last_fetch: (now, i64::MAX),
+            fetch_sent_after: Instant::default(),
+            copy_offset: None,
+            is_parked: false,
+        }
+    }
+
+    pub(crate) fn is_parked(&self) -> bool {
+        self.is_parked
+    }
 }
 
 /// An invalid role change. Epochs never decrease, and each has at most one leader.
@@ -256,32 +280,12 @@ impl Replication {
                     durable_end: replica.durable_end.filter(|_| counts),
                     ..replica
                 },
-                None => Replica {
-                    id,
-                    durable_end: None,
-                    log_start: 0,
-                    broker_epoch: -1,
-                    counts,
-                    caught_up_at: now,
-                    last_fetch: (now, i64::MAX),
-                    fetch_sent_after: Instant::default(),
-                    copy_offset: None,
-                },
+                None => Replica::new(id, counts, now),
             })
             .collect();
         let me = self.me;
         if !self.replicas.iter().any(|r| r.id == me) {
-            self.replicas.push(Replica {
-                id: me,
-                durable_end: None,
-                log_start: 0,
-                broker_epoch: -1,
-                counts: true,
-                caught_up_at: now,
-                last_fetch: (now, i64::MAX),
-                fetch_sent_after: Instant::default(),
-                copy_offset: None,
-            });
+            self.replicas.push(Replica::new(me, true, now));
         }
         self.replicas.sort_by_key(|r| r.id);
         self.replicas.dedup_by_key(|r| r.id);
@@ -347,11 +351,29 @@ impl Replication {
     ) {
         if let Some(replica) = self.replicas.iter_mut().find(|r| r.id == replica) {
             replica.fetch_sent_after = replica.fetch_sent_after.max(sent_after);
+            replica.is_parked = false;
             if broker_epoch > replica.broker_epoch {
                 // The broker restarted and may have lost records.
                 replica.durable_end = None;
             }
             (replica.log_start, replica.broker_epoch) = (log_start, broker_epoch);
+        }
+    }
+
+    /// Suspends the lag limit of a follower at the log end, until it fetches or is resumed.
+    pub(crate) fn park(&mut self, replica: i32) {
+        if let Some(replica) = self.replicas.iter_mut().find(|r| r.id == replica) {
+            marks::FOLLOWER_PARKED.reach();
+            replica.is_parked = true;
+        }
+    }
+
+    /// Ends [`Replication::park`]. The follower was at the log end until `last_fetch`. A fetch of
+    /// its own may have ended it already.
+    pub(crate) fn resume(&mut self, replica: i32, last_fetch: Instant) {
+        if let Some(replica) = self.replicas.iter_mut().find(|r| r.id == replica) {
+            replica.is_parked = false;
+            replica.caught_up_at = replica.caught_up_at.max(last_fetch);
         }
     }
 
@@ -413,7 +435,8 @@ impl Replication {
             return None;
         };
         let others = self.replicas.iter().filter(|r| r.counts && r.id != self.me);
-        others.map(|r| r.caught_up_at.after(lag_max)).min()
+        let fetching = others.filter(|r| !r.is_parked);
+        fetching.map(|r| r.caught_up_at.after(lag_max)).min()
     }
 
     /// Whether followers adopt the leader's log start offset. Metadata replicas do not: each trims
@@ -493,7 +516,7 @@ impl Replication {
             return false;
         };
         let mut found = self.replicas.iter().filter(|r| r.id == replica);
-        replica != self.me && found.any(|r| now.since(r.caught_up_at) >= lag_max)
+        replica != self.me && found.any(|r| !r.is_parked && now.since(r.caught_up_at) >= lag_max)
     }
 
     fn check_transition(

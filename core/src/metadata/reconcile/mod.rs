@@ -8,6 +8,8 @@
 //! skipped metadata records has no such evidence ([`Plan::keep_records`]).
 
 mod lost_disks;
+#[doc(hidden)]
+pub mod retirement;
 mod retries;
 #[cfg(test)]
 mod tests;
@@ -45,7 +47,7 @@ const METADATA_TOPIC: &str = "__cluster_metadata";
 /// | startup | assigns no replica to this broker | open, without a credible id | [`Action::RenameAsStray`] |
 /// | a topic is deleted | | anything | [`Action::Delete`] for each partition |
 /// | startup; a partition changes | assigns a replica to this broker | anything | [`Action::Open`] in its [`Role`] |
-/// | startup; a partition changes | assigns no replica to this broker | open or offline | [`Action::Delete`] |
+/// | startup; a partition changes | assigns no replica to this broker | open or offline | [`Action::Retire`] |
 /// | a topic's configuration changes | assigns a replica to this broker | anything | [`Action::Configure`] |
 /// | this broker's or the default configuration changes | assigns a replica of any topic to this broker | anything | [`Action::Configure`] |
 ///
@@ -148,7 +150,10 @@ impl<'a> Reconciler<'a> {
                     });
                 } else if !partition.has_replica(self.node_id) && stored(&name).is_some() {
                     // The replica was reassigned to other brokers.
-                    plan.removals.push(Action::Delete { name });
+                    plan.removals.push(match self.is_standalone {
+                        true => Action::Delete { name },
+                        false => Action::Retire { name },
+                    });
                 }
             }
         }

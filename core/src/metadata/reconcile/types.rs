@@ -55,7 +55,7 @@ impl Plan {
     #[doc(hidden)]
     pub fn keep_records(&mut self) {
         for action in &mut self.removals {
-            if let Action::Delete { name } = action {
+            if let Action::Delete { name } | Action::Retire { name } = action {
                 *action = Action::RenameAsStray { name: name.clone() };
             }
         }
@@ -86,6 +86,12 @@ pub enum Action {
     },
     /// Delete the replica with its records.
     Delete {
+        /// The partition.
+        name: TopicPartition,
+    },
+    /// Close a replica that was reassigned, and delete it once its leader has confirmed its
+    /// committed records ([`super::retirement`]).
+    Retire {
         /// The partition.
         name: TopicPartition,
     },

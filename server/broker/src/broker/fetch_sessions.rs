@@ -1,12 +1,16 @@
 //! The cache of incremental fetch sessions (KIP-227).
 
 use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use ottla_core::fetch::Sessions;
+use ottla_io::lock;
 use ottla_wire::{Str, Uuid};
+
+use crate::storage::FollowerSession;
 
 /// Identifies a partition in a fetch session, by topic name or by topic id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,13 +21,19 @@ pub struct FetchSessionKey {
 }
 
 /// The fetch sessions of a broker.
-pub struct FetchSessions(Mutex<Sessions<FetchSessionKey>>);
+pub struct FetchSessions {
+    cache: Mutex<Sessions<FetchSessionKey>>,
+    followers: Mutex<BTreeMap<i32, Arc<FollowerSession>>>,
+}
 
 impl FetchSessions {
     /// Creates a cache of `slots` sessions (`max.incremental.fetch.session.cache.slots`).
     #[must_use]
     pub fn new(slots: usize, idle_min: Duration) -> Self {
-        Self(Mutex::new(Sessions::new(slots, idle_min)))
+        Self {
+            cache: Mutex::new(Sessions::new(slots, idle_min)),
+            followers: Mutex::default(),
+        }
     }
 
     /// The number of sessions, and their total number of partitions.
@@ -33,6 +43,11 @@ impl FetchSessions {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Sessions<FetchSessionKey>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.cache)
+    }
+
+    /// The followers' sessions that have sent a request recently, by id.
+    pub(crate) fn followers(&self) -> MutexGuard<'_, BTreeMap<i32, Arc<FollowerSession>>> {
+        lock(&self.followers)
     }
 }

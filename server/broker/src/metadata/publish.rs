@@ -18,13 +18,13 @@ use ottla_core::{
     },
 };
 use ottla_io::Io;
-use ottla_wire::metadata::MetadataRecord;
+use ottla_wire::{Uuid, metadata::MetadataRecord};
 
 use super::{MetadataSettings, changes::Changes};
 use crate::{
     buggify,
     parallel_io::{IoConcurrency, run_parallel_io},
-    storage::{CreateError, Leadership, PartitionHandle, Storage, TopicPartition},
+    storage::{CreateError, Disposal, Leadership, PartitionHandle, Storage, TopicPartition},
 };
 
 /// The concurrency for creating, opening and deleting partitions. Each new partition waits for the
@@ -110,11 +110,9 @@ impl<I: Io> Publisher<I> {
                 .is_replica_offline(name)
                 .then_some(StoredReplica::Offline),
         };
-        self.execute(
-            io,
-            &image,
-            self.reconciler(&image).plan_delta(delta, stored),
-        )
+        let plan = self.reconciler(&image).plan_delta(delta, stored);
+        let deleted = delta.deleted_topics().map(|(id, _)| id).collect();
+        self.execute(io, &image, plan, deleted)
     }
 
     /// Like [`Publisher::apply_delta`], for the whole image at startup.
@@ -134,7 +132,8 @@ impl<I: Io> Publisher<I> {
                 stored_replica(&self.storage, &handle),
             );
         }
-        self.execute(io, &image, self.reconciler(&image).plan_startup(&stored))
+        let plan = self.reconciler(&image).plan_startup(&stored);
+        self.execute(io, &image, plan, Vec::new())
     }
 
     /// Corrects the set of missing replicas with the metadata. Returns those on lost disks.
@@ -159,9 +158,16 @@ impl<I: Io> Publisher<I> {
         )
     }
 
-    fn execute(&self, io: &I, image: &MetadataImage, mut plan: Plan) -> Option<PartitionUpdate> {
+    fn execute(
+        &self,
+        io: &I,
+        image: &MetadataImage,
+        mut plan: Plan,
+        mut deleted_topics: Vec<Uuid>,
+    ) -> Option<PartitionUpdate> {
         if self.has_skipped_records {
             plan.keep_records();
+            deleted_topics.clear();
         }
         let move_rate = log_dir_move_rate(image, self.settings.node_id);
         self.storage.limit_moves(move_rate);
@@ -185,7 +191,12 @@ impl<I: Io> Publisher<I> {
         // be waiting for those tasks.
         let task = io.spawn("follow-change", async move {
             buggify::pause!(task_io, LATE_PARTITION_UPDATE);
-            let mut unopened = run_actions(&task_io, &storage, plan.removals).await;
+            let removals = plan.removals.into_iter().filter_map(removal).collect();
+            storage.remove_all(removals, IO_CONCURRENCY).await;
+            if !deleted_topics.is_empty() {
+                storage.delete_retired_of(&deleted_topics).await;
+            }
+            let mut unopened = Vec::new();
             for action in plan.updates {
                 unopened.extend(run_action(storage.clone(), action).await);
             }
@@ -215,6 +226,15 @@ fn leadership(role: Role) -> Leadership {
         },
         Role::Follower { epoch, leader } => Leadership::Elsewhere { epoch, leader },
         Role::Leaderless { epoch } => Leadership::Nowhere { epoch },
+    }
+}
+
+fn removal(action: Action) -> Option<(TopicPartition, Disposal)> {
+    match action {
+        Action::Delete { name } => Some((name, Disposal::Delete)),
+        Action::Retire { name } => Some((name, Disposal::Retire)),
+        Action::RenameAsStray { name } => Some((name, Disposal::Stray)),
+        Action::Open { .. } | Action::Configure { .. } => None,
     }
 }
 
@@ -255,16 +275,8 @@ async fn run_action<I: Io>(storage: Storage<I>, action: Action) -> Option<Unopen
                 }
             }
         }
-        Action::Delete { name } => {
-            if let Err(error) = storage.delete(&name).await {
-                tracing::error!(partition = %name, %error, "a partition cannot be deleted");
-            }
-        }
-        Action::RenameAsStray { name } => {
-            if let Err(error) = storage.rename_as_stray(&name).await {
-                tracing::error!(partition = %name, %error, "cannot rename a stray partition");
-            }
-        }
+        // Only `Plan::removals` has these.
+        Action::Delete { .. } | Action::Retire { .. } | Action::RenameAsStray { .. } => {}
         Action::Configure { name, config } => {
             storage.set_config(&name, config);
         }

@@ -2,7 +2,8 @@
 //!
 //! The queue holds only names. The fetch itself is read from the partition when a request is built
 //! ([`ottla_core::partition::Partition::pending_fetch`]), so a queued entry cannot be stale, and
-//! queueing a partition once too often is harmless.
+//! queueing a partition once too often is harmless. The work for a request of the session follows
+//! the entries that have changed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,11 +12,11 @@ use std::{
 };
 
 use ottla_core::{
-    limits::REPLICA_ERROR_BACKOFF_MIN,
-    partition::{ReplicaFetch, TopicPartition},
+    limits::{REPLICA_ERROR_BACKOFF_MIN, REPLICA_FETCH_ENTRIES_MAX},
+    partition::TopicPartition,
 };
 
-use crate::fetch_client::PartitionFetch;
+use crate::fetch_client::{PartitionFetch, SessionKey};
 
 /// The partitions that follow one leader and wait for a connection.
 #[derive(Default)]
@@ -27,10 +28,22 @@ pub(super) struct FetchQueue {
     idle: BTreeSet<TopicPartition>,
     /// Partitions that have received records, and have not been fetched since.
     active: BTreeSet<TopicPartition>,
-    /// The session's last request. The session repeats each entry until the leader responds to it.
-    in_session: BTreeMap<TopicPartition, ReplicaFetch>,
+    /// The session's entries. It repeats each until the fetch is no longer pending.
+    in_session: BTreeMap<TopicPartition, PartitionFetch>,
+    /// Entries whose fields may change although their fetch stays the same.
+    to_refresh: BTreeSet<TopicPartition>,
+    /// Entries that the session's next request removes.
+    removed: BTreeSet<SessionKey>,
     /// The last back-off of each partition that the leader rejected.
     backoffs: BTreeMap<TopicPartition, Duration>,
+}
+
+/// The changes that a request makes to its session.
+#[derive(Default)]
+pub(super) struct Changes {
+    /// The new and changed entries, sorted by name. Without a session, the whole request.
+    pub(super) fetches: Vec<PartitionFetch>,
+    pub(super) removed: Vec<SessionKey>,
 }
 
 impl FetchQueue {
@@ -38,54 +51,106 @@ impl FetchQueue {
         self.ready.extend(names);
     }
 
-    /// The fetches for a connection's next request, sorted by name. `pending` returns a partition's
-    /// pending fetch if it is for this leader.
+    /// The next request of a connection without a session, if there is one. `pending` returns a
+    /// partition's pending fetch if it is for this leader.
     pub(super) fn take(
         &mut self,
-        is_session: bool,
         pending: impl Fn(&TopicPartition) -> Option<PartitionFetch>,
-    ) -> Vec<PartitionFetch> {
-        let mut names = mem::take(&mut self.ready);
-        if is_session {
-            names.append(&mut self.idle);
+    ) -> Option<Changes> {
+        let mut fetches = Vec::new();
+        while fetches.len() < REPLICA_FETCH_ENTRIES_MAX
+            && let Some(name) = self.ready.pop_first()
+        {
+            let fetch = self.next_fetch(&name, &pending);
+            fetches.extend(fetch.filter(|it| !self.is_in_session(it)));
         }
-        let mut fetches = Vec::with_capacity(names.len());
-        for name in &names {
-            match pending(name) {
-                Some(fetch) => fetches.push(PartitionFetch {
-                    awaits_high_watermark: !self.active.remove(name),
-                    ..fetch
-                }),
-                None => self.forget(name),
+        (!fetches.is_empty()).then(|| Changes {
+            fetches,
+            removed: Vec::new(),
+        })
+    }
+
+    /// The session's next request, unless the session would be empty. `ended` must have every
+    /// partition whose fetch has not been pending at some time since `pending` returned it.
+    pub(super) fn take_for_session(
+        &mut self,
+        mut ended: BTreeSet<TopicPartition>,
+        pending: impl Fn(&TopicPartition) -> Option<PartitionFetch>,
+    ) -> Option<Changes> {
+        let mut fetches = BTreeMap::new();
+        ended.append(&mut self.to_refresh);
+        for name in ended {
+            // A partition whose fetch has changed is queued again, so it leaves the session.
+            match pending(&name).filter(|it| self.is_in_session(it)) {
+                Some(same) => drop(fetches.insert(name, same)),
+                None => self.remove_from_session(&name),
             }
         }
-        if !is_session {
-            fetches.retain(|entry| self.in_session.get(&entry.name) != Some(&entry.fetch));
-            return fetches;
+        let limit = fetches.len() + REPLICA_FETCH_ENTRIES_MAX;
+        while fetches.len() < limit
+            && let Some(name) = self.ready.pop_first().or_else(|| self.idle.pop_first())
+        {
+            self.idle.remove(&name);
+            if let Some(fetch) = self.next_fetch(&name, &pending) {
+                fetches.insert(name, fetch);
+            }
         }
-        // A partition whose fetch has changed is queued again, so it leaves the session.
-        let repeated = mem::take(&mut self.in_session).into_iter();
-        let repeated = repeated.filter(|(name, _)| !names.contains(name));
-        fetches.extend(
-            repeated.filter_map(|(name, sent)| pending(&name).filter(|it| it.fetch == sent)),
-        );
-        fetches.sort_by(|a, b| a.name.cmp(&b.name));
-        let sent = fetches
-            .iter()
-            .map(|entry| (entry.name.clone(), entry.fetch));
-        self.in_session = sent.collect();
-        fetches
+        for (name, entry) in &fetches {
+            self.remove_from_session(name);
+            self.removed.remove(&(name.clone(), entry.topic_id));
+            self.in_session.insert(name.clone(), entry.clone());
+            if !entry.awaits_high_watermark {
+                self.to_refresh.insert(name.clone());
+            }
+        }
+        (!self.in_session.is_empty()).then(|| Changes {
+            fetches: fetches.into_values().collect(),
+            removed: Vec::from_iter(mem::take(&mut self.removed)),
+        })
     }
 
-    /// The session's response covers this partition. Its next fetch may be identical, and must
-    /// still be sent.
-    pub(super) fn on_session_response(&mut self, name: &TopicPartition) {
-        self.in_session.remove(name);
+    fn next_fetch(
+        &mut self,
+        name: &TopicPartition,
+        pending: impl Fn(&TopicPartition) -> Option<PartitionFetch>,
+    ) -> Option<PartitionFetch> {
+        let Some(fetch) = pending(name) else {
+            self.forget(name);
+            return None;
+        };
+        Some(PartitionFetch {
+            awaits_high_watermark: !self.active.remove(name),
+            ..fetch
+        })
     }
 
-    /// The session has ended. The caller queues its partitions again.
-    pub(super) fn on_session_error(&mut self) {
-        self.in_session.clear();
+    fn is_in_session(&self, entry: &PartitionFetch) -> bool {
+        let sent = self.in_session.get(&entry.name);
+        sent.is_some_and(|it| (it.topic_id, it.fetch) == (entry.topic_id, entry.fetch))
+    }
+
+    /// The entry for which the session's response has a result.
+    pub(super) fn session_entry(&self, name: &TopicPartition) -> Option<&PartitionFetch> {
+        self.in_session.get(name)
+    }
+
+    /// The session's response has no records for this partition, so its entry may stay.
+    pub(super) fn on_empty_session_response(&mut self, name: &TopicPartition) {
+        self.to_refresh.insert(name.clone());
+    }
+
+    /// The partition's next fetch is sent like a new one, even if it is identical.
+    pub(super) fn remove_from_session(&mut self, name: &TopicPartition) {
+        if let Some(entry) = self.in_session.remove(name) {
+            self.removed.insert((entry.name, entry.topic_id));
+        }
+    }
+
+    /// The session has ended. Returns its entries, which the caller queues again.
+    pub(super) fn end_session(&mut self) -> Vec<PartitionFetch> {
+        self.to_refresh.clear();
+        self.removed.clear();
+        mem::take(&mut self.in_session).into_values().collect()
     }
 
     /// Resets a partition's back-off after a response. A partition that `is_idle` moves into the
@@ -132,6 +197,7 @@ impl FetchQueue {
 
 #[cfg(test)]
 mod tests {
+    use ottla_core::partition::ReplicaFetch;
     use ottla_wire::Uuid;
 
     use super::*;
@@ -155,14 +221,20 @@ mod tests {
         })
     }
 
-    /// Takes a request while partition `i` of `events` is at `offsets[i]`.
+    /// The partitions and offsets that a request lists, while partition `i` is at `offsets[i]`.
     fn take(queue: &mut FetchQueue, is_session: bool, offsets: &[i64]) -> Vec<(i32, i64)> {
-        let fetches = queue
-            .take(is_session, |name| pending(name, offsets))
-            .into_iter();
+        let fetches = request(queue, is_session, offsets).fetches.into_iter();
         fetches
             .map(|it| (it.name.partition, it.fetch.offset))
             .collect()
+    }
+
+    fn request(queue: &mut FetchQueue, is_session: bool, offsets: &[i64]) -> Changes {
+        let changes = match is_session {
+            true => queue.take_for_session(BTreeSet::new(), |name| pending(name, offsets)),
+            false => queue.take(|name| pending(name, offsets)),
+        };
+        changes.unwrap_or_default()
     }
 
     fn name(partition: i32) -> TopicPartition {
@@ -186,10 +258,37 @@ mod tests {
         assert_eq!(take(&mut queue, true, &[5, 7]), [(0, 5), (1, 7)]);
         queue.push([name(0), name(1)]);
         assert_eq!(take(&mut queue, false, &[5, 8]), [(1, 8)]);
-        assert_eq!(take(&mut queue, true, &[5, 8]), [(0, 5)]);
-        queue.on_session_response(&name(0));
+        let ended = BTreeSet::from([name(1)]);
+        let changes = queue.take_for_session(ended, |name| pending(name, &[5, 8]));
+        let changes = changes.unwrap();
+        assert!(changes.fetches.is_empty());
+        assert_eq!(changes.removed, [(name(1), Uuid::ZERO)]);
+        queue.remove_from_session(&name(0));
         queue.push([name(0)]);
         assert_eq!(take(&mut queue, false, &[5, 8]), [(0, 5)]);
+        assert!(queue.take_for_session(BTreeSet::new(), |_| None).is_none());
+    }
+
+    #[test]
+    fn request_of_an_idle_session_reads_no_partition() {
+        let mut queue = FetchQueue::default();
+        queue.push([name(0), name(1)]);
+        assert_eq!(take(&mut queue, true, &[5, 7]).len(), 2);
+        let changes = queue.take_for_session(BTreeSet::new(), |name| panic!("read {name}"));
+        let changes = changes.unwrap();
+        assert!(changes.fetches.is_empty() && changes.removed.is_empty());
+        assert_eq!(queue.end_session().len(), 2);
+    }
+
+    #[test]
+    fn partitions_beyond_the_limit_go_into_the_next_request() {
+        let offsets = vec![0; REPLICA_FETCH_ENTRIES_MAX + 3];
+        for is_session in [false, true] {
+            let mut queue = FetchQueue::default();
+            queue.push((0..).take(offsets.len()).map(name));
+            let sizes = [(); 3].map(|()| take(&mut queue, is_session, &offsets).len());
+            assert_eq!(sizes, [REPLICA_FETCH_ENTRIES_MAX, 3, 0]);
+        }
     }
 
     #[test]
@@ -199,7 +298,7 @@ mod tests {
             queue.expect_records(&name(1));
             for expected in [[true, false], [true, true]] {
                 queue.push([name(0), name(1)]);
-                let fetches = queue.take(is_session, |name| pending(name, &[5, 7]));
+                let fetches = request(&mut queue, is_session, &[5, 7]).fetches;
                 let awaits = fetches.iter().map(|it| it.awaits_high_watermark);
                 assert_eq!(Vec::from_iter(awaits), expected);
             }

@@ -31,7 +31,7 @@ use ottla_client::{Peer, RequestError};
 use ottla_core::{
     fetch::FetchSessionHandler,
     limits::{REPLICA_FETCH_CONNECTIONS, REPLICA_RESPONSE_TIMEOUT, REPLICA_RETRY_MIN},
-    partition::{Found, LeaderLog, TopicPartition},
+    partition::{Found, LeaderLog, ReplicaFetch, TopicPartition},
     time::Instant,
 };
 use ottla_io::Io;
@@ -44,13 +44,17 @@ use ottla_wire::{
 };
 use tokio::sync::Notify;
 
-use super::{Shared, fetch_queue::FetchQueue};
+use super::{
+    Shared,
+    fetch_queue::{Changes, FetchQueue},
+};
 use crate::{
     buggify,
     fetch_client::{
         self, AdaptiveFetchSize, FetchBytes, FetchOutcome, Follower, PartitionFetch, SessionKey,
         bytes_in, classify, fetch_request, in_session,
     },
+    storage::{DirtyPartitions, PartitionHandle},
 };
 
 /// How often a throttled partition rechecks its throttle.
@@ -68,6 +72,8 @@ pub(super) struct Fetcher<I: Io> {
     shared: Arc<Shared<I>>,
     leader: i32,
     queue: Mutex<FetchQueue>,
+    /// The partitions of the session whose fetch has ended.
+    ended: Arc<DirtyPartitions>,
     wakeup: Notify,
     is_stopped: AtomicBool,
     fetch_size: AdaptiveFetchSize,
@@ -88,6 +94,7 @@ impl<I: Io> Fetcher<I> {
             shared: Arc::clone(shared),
             leader,
             queue: Mutex::default(),
+            ended: Arc::default(),
             wakeup: Notify::new(),
             is_stopped: AtomicBool::new(false),
             fetch_size: AdaptiveFetchSize::default(),
@@ -124,10 +131,28 @@ impl<I: Io> Fetcher<I> {
 
     /// The partition's pending fetch, if it is for this leader.
     fn pending(&self, name: &TopicPartition) -> Option<PartitionFetch> {
+        self.entry(name, PartitionHandle::pending_fetch)
+    }
+
+    /// The next request of the connection with this number, if it has one.
+    fn next_request(&self, connection: u32) -> Option<Changes> {
+        if connection != SESSION {
+            return self.queue().take(|name| self.pending(name));
+        }
+        let watch = |it: &PartitionHandle<I>| it.watch_fetch(self.leader, &self.ended);
+        let pending = |name: &TopicPartition| self.entry(name, watch);
+        self.queue().take_for_session(self.ended.take(), pending)
+    }
+
+    fn entry(
+        &self,
+        name: &TopicPartition,
+        pending: impl FnOnce(&PartitionHandle<I>) -> Option<ReplicaFetch>,
+    ) -> Option<PartitionFetch> {
         let partition = self.shared.storage.get(name)?;
-        let fetch = partition.pending_fetch()?;
+        let fetch = pending(&partition)?;
         (fetch.leader == self.leader).then(|| PartitionFetch {
-            name: name.clone(),
+            name: partition.name().clone(),
             topic_id: partition.topic_id(),
             fetch,
             log_start: fetch.log_start,
@@ -158,13 +183,10 @@ impl<I: Io> Fetcher<I> {
             .collect();
         let mut in_flight = FuturesUnordered::new();
         while !self.is_stopped.load(Ordering::Acquire) {
-            while let Some(next) = free.first_entry() {
-                let is_session = *next.key() == SESSION;
-                let fetches = self.queue().take(is_session, |name| self.pending(name));
-                if fetches.is_empty() {
-                    break;
-                }
-                in_flight.push(self.fetch(next.remove(), fetches));
+            while let Some(next) = free.first_entry()
+                && let Some(changes) = self.next_request(*next.key())
+            {
+                in_flight.push(self.fetch(next.remove(), changes));
             }
             let wakeup = pin!(self.wakeup.notified());
             if in_flight.is_empty() {
@@ -181,8 +203,9 @@ impl<I: Io> Fetcher<I> {
     async fn fetch(
         self: &Arc<Self>,
         mut connection: FetchConnection<I>,
-        mut fetches: Vec<PartitionFetch>,
+        changes: Changes,
     ) -> FetchConnection<I> {
+        let mut fetches = changes.fetches;
         for entry in &mut fetches {
             if let Some(partition) = self.shared.storage.get(&entry.name) {
                 entry.log_start = partition.durable_start().await.min(entry.log_start);
@@ -195,23 +218,26 @@ impl<I: Io> Fetcher<I> {
             ..configured
         };
         let result = match self.connect(&mut connection).await {
-            Ok(false) => self.send_fetch(&mut connection, &fetches, bytes).await,
+            Ok(false) => {
+                let changes = (&mut fetches, changes.removed);
+                self.send_fetch(&mut connection, changes, bytes).await
+            }
             // The leader takes a fetch as proof that this replica followed it after the handshake.
             // These entries are older, so they are chosen again.
             Ok(true) => {
-                self.reset_session(&mut connection);
+                self.reset_session(&mut connection, &mut fetches);
                 self.push(fetches.into_iter().map(|entry| entry.name));
                 return connection;
             }
             Err(error) => Err(error),
         };
-        let got = result.as_ref().map(|(response, _)| bytes_in(response));
+        let got = result.as_ref().map(bytes_in);
         self.fetch_size.on_response(self.now(), size, got);
         let error = match result {
-            Ok((response, is_incremental)) => {
+            Ok(response) => {
                 connection.backoff = REPLICA_RETRY_MIN;
                 buggify::pause!(self.shared.io, LATE_FETCH_RESPONSE);
-                let rejected = self.deliver(&connection, fetches, response, is_incremental);
+                let rejected = self.deliver(&connection, fetches, response);
                 self.retry_later(rejected.await);
                 return connection;
             }
@@ -228,17 +254,22 @@ impl<I: Io> Fetcher<I> {
                 .suspected
                 .insert(self.now(), leader.id, leader.epoch);
         }
-        self.reset_session(&mut connection);
+        self.reset_session(&mut connection, &mut fetches);
         self.shared.io.sleep(connection.backoff).await;
         connection.backoff = (connection.backoff * 2).min(self.backoff_max());
         self.push(fetches.into_iter().map(|entry| entry.name));
         connection
     }
 
-    fn reset_session(&self, connection: &mut FetchConnection<I>) {
+    /// Ends the connection's session, if it has one. All its entries replace `fetches`.
+    fn reset_session(
+        &self,
+        connection: &mut FetchConnection<I>,
+        fetches: &mut Vec<PartitionFetch>,
+    ) {
         if let Some(session) = &mut connection.session {
             session.on_error();
-            self.queue().on_session_error();
+            *fetches = self.queue().end_session();
         }
     }
 
@@ -284,13 +315,13 @@ impl<I: Io> Fetcher<I> {
         io.spawn_detached("fetch-retry", Box::pin(later));
     }
 
-    /// Returns the response, and whether it is incremental (omits unchanged partitions).
+    /// Sends the request. Afterwards `fetches` has the entries that the response must cover.
     async fn send_fetch(
         &self,
         connection: &mut FetchConnection<I>,
-        fetches: &[PartitionFetch],
+        (fetches, removed): (&mut Vec<PartitionFetch>, Vec<SessionKey>),
         bytes: FetchBytes,
-    ) -> Result<(FetchResponse, bool), RequestError> {
+    ) -> Result<FetchResponse, RequestError> {
         let metadata = &self.shared.metadata;
         let mut wait = self.shared.fetching.max_wait(connection.number);
         if fetches.iter().any(|entry| !entry.awaits_high_watermark) {
@@ -305,21 +336,44 @@ impl<I: Io> Fetcher<I> {
         let timeout = wait + REPLICA_RESPONSE_TIMEOUT;
         let Some(session) = &mut connection.session else {
             let build = |version| fetch_request(version, me, fetches, bytes, wait);
-            return Ok((peer.call::<FetchRequest>(timeout, build).await?.1, false));
+            return Ok(peer.call::<FetchRequest>(timeout, build).await?.1);
         };
         let is_incremental = session.is_incremental();
         let entries = fetches.iter().map(|entry| entry.in_session(bytes));
-        let session_request = session.build_request(entries.collect());
+        let session_request = session.build_update(entries.collect(), removed);
         let build = |version| in_session(version, me, fetches, bytes, wait, session_request);
         let response = peer.call::<FetchRequest>(timeout, build).await?.1;
         if response.error_code != ErrorCode::None as i16 {
             // The leader restarted, or its session cache cannot hold so many partitions.
-            session.on_error();
-            self.queue().on_session_error();
-            return Ok((response, false));
+            self.reset_session(connection, fetches);
+            return Ok(response);
         }
         session.on_response(response.session_id);
-        Ok((response, is_incremental))
+        if !session.is_incremental() {
+            self.reset_session(connection, fetches);
+        } else if is_incremental {
+            *fetches = self.entries_in(&response);
+        }
+        Ok(response)
+    }
+
+    /// The entries of the session that an incremental response has.
+    fn entries_in(&self, response: &FetchResponse) -> Vec<PartitionFetch> {
+        let mut entries = Vec::new();
+        for topic in &response.responses {
+            let name = match topic.topic_id.is_zero() {
+                true => Some(Arc::from(topic.topic.as_str())),
+                false => self.shared.storage.topic_name(topic.topic_id),
+            };
+            // The entries of a deleted topic leave the session with its next request.
+            let Some(name) = name else { continue };
+            let queue = self.queue();
+            entries.extend(topic.partitions.iter().filter_map(|data| {
+                let name = TopicPartition::new(Arc::clone(&name), data.partition_index);
+                queue.session_entry(&name).cloned()
+            }));
+        }
+        entries
     }
 
     /// Returns the client for this connection. The leader's address may change when it restarts.
@@ -346,7 +400,6 @@ impl<I: Io> Fetcher<I> {
         connection: &FetchConnection<I>,
         fetches: Vec<PartitionFetch>,
         response: FetchResponse,
-        is_incremental: bool,
     ) -> Vec<PartitionFetch> {
         let mut responses = BTreeMap::new();
         for topic in response.responses {
@@ -361,13 +414,20 @@ impl<I: Io> Fetcher<I> {
             let by_name = || (Uuid::ZERO, Str::from(&*entry.name.topic), index);
             let data = responses.remove(&(id, Str::new(), index));
             let data = data.or_else(|| responses.remove(&by_name()));
-            if data.is_none() && is_incremental {
-                continue;
-            }
+            let outcome = data.map(classify);
+            let outcome = outcome.filter(|_| !buggify::REPEATED_FETCH.is_forced());
             if connection.session.is_some() {
-                self.queue().on_session_response(&entry.name);
+                match &outcome {
+                    Some(FetchOutcome::Log(LeaderLog {
+                        found: Found::Records(records),
+                        ..
+                    })) if records.is_empty() => {
+                        self.queue().on_empty_session_response(&entry.name);
+                    }
+                    _ => self.queue().remove_from_session(&entry.name),
+                }
             }
-            let leader_log = match data.map(classify) {
+            let leader_log = match outcome {
                 Some(FetchOutcome::Log(leader_log)) => Some(leader_log),
                 Some(FetchOutcome::OffsetOutOfRange) => {
                     self.leader_offset_range(connection, &entry).await
@@ -379,7 +439,6 @@ impl<I: Io> Fetcher<I> {
                 // Only the metadata log has snapshots.
                 Some(FetchOutcome::Snapshot(_)) | None => None,
             };
-            let leader_log = leader_log.filter(|_| !buggify::REPEATED_FETCH.is_forced());
             if !leader_log.is_some_and(|log| self.apply(connection, &entry, log)) {
                 to_retry.push(entry);
             }

@@ -11,6 +11,7 @@ mod fetcher;
 mod isr;
 mod lease_suspensions;
 mod recovery_election;
+mod retirement;
 
 use std::{
     collections::BTreeMap,
@@ -94,6 +95,8 @@ async fn run<I: Io>(shared: Arc<Shared<I>>) {
         let reporter = Box::pin(dir_assignments::run(Arc::clone(&shared)));
         shared.io.spawn_detached("dir-assignments", reporter);
     }
+    let retirement = Box::pin(retirement::run(Arc::downgrade(&shared)));
+    shared.io.spawn_detached("retirement", retirement);
     while let Some(changed) = outbox.copying.next().await {
         for name in changed {
             if is_metadata(&name) {

@@ -241,7 +241,9 @@ impl<I: Io> Directory<I> {
             .collect();
         let mut unopened = self.unopened().clone();
         // A partition that has just moved here is in both sets.
-        unopened.retain(|name, _| hosted_partitions.iter().all(|hosted| hosted.name != *name));
+        for hosted in hosted_partitions {
+            unopened.remove(&hosted.name);
+        }
         let names = match which {
             CheckpointFiles::All => &NAMES[..],
             CheckpointFiles::RecoveryPoints => &[RECOVERY_POINT],
@@ -287,7 +289,7 @@ impl<I: Io> Directory<I> {
 /// Writes a directory's high watermarks whenever they have changed. After a crash, they tell a
 /// follower which records were committed.
 pub(super) async fn high_watermark_loop<I: Io>(storage: Weak<Shared<I>>, io: I, index: usize) {
-    let mut written = Vec::new();
+    let (mut written, mut scanned) = (Vec::new(), None);
     while let Some(interval) = storage
         .upgrade()
         .map(|it| it.settings.high_watermark_interval)
@@ -296,6 +298,10 @@ pub(super) async fn high_watermark_loop<I: Io>(storage: Weak<Shared<I>>, io: I, 
         let Some(shared) = storage.upgrade() else {
             return;
         };
+        let generation = Some(shared.outbox.high_watermarks.read());
+        if generation == scanned {
+            continue;
+        }
         // The metadata log grows even in an idle cluster.
         let here: Vec<_> = shared
             .partitions()
@@ -308,13 +314,13 @@ pub(super) async fn high_watermark_loop<I: Io>(storage: Weak<Shared<I>>, io: I, 
             .map(|it| it.state().replica.log_state().high_watermark)
             .collect();
         // The periodic write of all checkpoints reports errors.
-        if current != written
-            && shared
+        if current == written
+            || shared
                 .checkpoint(index, CheckpointFiles::HighWatermarks)
                 .await
                 .is_ok()
         {
-            written = current;
+            (written, scanned) = (current, generation);
         }
     }
 }

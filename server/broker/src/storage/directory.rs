@@ -149,8 +149,8 @@ pub(super) struct Directory<I: Io> {
     stale: Mutex<BTreeSet<TopicPartition>>,
     /// The checkpoint entries of partitions that have a directory here but are not open.
     unopened: Mutex<BTreeMap<TopicPartition, CheckpointedState>>,
-    /// Has one extra reference for each partition that is being created here.
-    creating: Arc<()>,
+    /// Has one extra reference for each partition that is open here, or being created.
+    partitions: Arc<()>,
     /// When creating a partition here last failed.
     last_create_failure: Mutex<Option<Instant>>,
     /// Held for as long as the storage is open.
@@ -237,7 +237,7 @@ impl<I: Io> Directory<I> {
             displaced: Mutex::default(),
             stale: Mutex::default(),
             unopened: Mutex::default(),
-            creating: Arc::default(),
+            partitions: Arc::default(),
             last_create_failure: Mutex::default(),
             lock: Mutex::new(Some(lock)),
         })
@@ -271,13 +271,13 @@ impl<I: Io> Directory<I> {
         self.was_clean || self.unopened().is_empty()
     }
 
-    /// Counts a partition as being created here while the result is alive.
-    pub(super) fn creating(&self) -> Arc<()> {
-        Arc::clone(&self.creating)
+    /// Counts a partition as being here while the result is alive.
+    pub(super) fn count_partition(&self) -> Arc<()> {
+        Arc::clone(&self.partitions)
     }
 
-    pub(super) fn creations_in_progress(&self) -> usize {
-        Arc::strong_count(&self.creating) - 1
+    pub(super) fn partition_count(&self) -> usize {
+        Arc::strong_count(&self.partitions) - 1
     }
 
     /// Whether creating a partition here failed recently, so that other directories are preferred.

@@ -32,7 +32,8 @@ enum Event {
     Timer,
 }
 
-/// Runs until the partition is closed, deleted or dropped.
+/// Runs until the partition is closed, deleted or dropped. Rare steps are boxed, because every
+/// replica holds this future.
 pub(super) async fn run<I: Io>(hosted: Arc<HostedPartition<I>>, storage: Weak<Shared<I>>) {
     let mut executor = EffectExecutor::new(Arc::clone(&hosted.wakeup));
     let mut location = hosted.location();
@@ -54,17 +55,17 @@ pub(super) async fn run<I: Io>(hosted: Arc<HostedPartition<I>>, storage: Weak<Sh
                 }
             },
             Action::Pause => {
-                pause(&hosted).await;
+                Box::pin(pause(&hosted)).await;
                 location = hosted.location();
             }
             Action::Drain => executor.drain().await,
             Action::LowerCheckpoint => {
-                if !lower_checkpoint(&hosted, &storage).await {
+                if !Box::pin(lower_checkpoint(&hosted, &storage)).await {
                     hosted.step(replica::Input::CheckpointFailed);
                 }
             }
             Action::Open { log_state, config } => {
-                open(&hosted, log_state, *config).await;
+                Box::pin(open(&hosted, log_state, *config)).await;
                 // An empty follower must get its producer state before the leader deletes more.
                 if let Some(remote) = storage.upgrade().and_then(|it| it.remote.get().cloned()) {
                     remote.wakeup.notify_one();
@@ -81,7 +82,7 @@ pub(super) async fn run<I: Io>(hosted: Arc<HostedPartition<I>>, storage: Weak<Sh
     executor.drain().await;
     // A stray directory is kept, so its segments must be complete.
     // After an error, the next start replays the journal.
-    let _ = location.release_journal().await;
+    let _ = Box::pin(location.release_journal()).await;
     if hosted.state().replica.is_deleted() {
         location.journal.remove(location.number);
     }

@@ -27,6 +27,7 @@ use super::{
     log_location::PauseRequest,
     meters::{Meter, PendingProduce, TopicTraffic},
     outbox::ReplicaOutbox,
+    parking::Watchers,
     partition_dirs::METADATA_TOPIC,
 };
 
@@ -71,6 +72,9 @@ pub(super) struct ReplicaState {
     waiting: BTreeMap<Ticket, (oneshot::Sender<Answer>, Option<PendingProduce>)>,
     next_ticket: u64,
     pub(super) meter: Meter,
+    pub(super) watchers: Watchers,
+    /// The high watermark after the last step, unless this is the metadata log.
+    high_watermark: Option<i64>,
 }
 
 /// This replica's role in a leader epoch.
@@ -175,6 +179,8 @@ impl<I: Io> HostedPartition<I> {
             waiting: BTreeMap::new(),
             next_ticket: 1,
             meter: Meter::default(),
+            watchers: Watchers::default(),
+            high_watermark: (!location.is_metadata).then_some(0),
         };
         Self {
             name,
@@ -336,6 +342,22 @@ impl ReplicaState {
     }
 
     fn step_at(&mut self, now: Now, input: replica::Input) {
+        self.step_once(now, input);
+        if let (Some(known), Some(partition)) = (&mut self.high_watermark, self.replica.partition())
+        {
+            let current = partition.replication().high_watermark();
+            if std::mem::replace(known, current) != current {
+                self.outbox.high_watermarks.mark();
+            }
+        }
+        while !self.watchers.is_empty()
+            && let Some(input) = self.watchers.on_step(&self.name, self.replica.partition())
+        {
+            self.step_once(now, replica::Input::Partition(input));
+        }
+    }
+
+    fn step_once(&mut self, now: Now, input: replica::Input) {
         let is_disk_progress = match &input {
             replica::Input::Partition(input) => self.meter.on_input(now.monotonic, input),
             _ => false,
@@ -421,6 +443,14 @@ impl ReplicaState {
         std::mem::replace(&mut self.anchor, anchor) < anchor
     }
 
+    /// Frees the capacity that an idle partition does not need.
+    pub(super) fn free_buffers(&mut self) {
+        self.effects.shrink_to_fit();
+        if self.waiting.is_empty() {
+            self.waiting = BTreeMap::new();
+        }
+    }
+
     /// Stops a deleted partition.
     pub(super) fn delete(&mut self) {
         self.replica.stop(true);
@@ -433,5 +463,6 @@ impl ReplicaState {
         self.effects.clear();
         self.waiting.clear();
         self.pause_request = None;
+        while self.watchers.on_step(&self.name, None).is_some() {}
     }
 }

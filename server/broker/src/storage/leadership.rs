@@ -72,6 +72,10 @@ impl<I: Io> PartitionHandle<I> {
                 let offline = || state.replica.offline_error();
                 check.poll(now, until, state.partition().ok_or_else(offline))?
             };
+            if let Verdict::Retry(_) = verdict {
+                // A parked follower reports no fetches.
+                self.resume(None);
+            }
             match (verdict, &confirmation) {
                 (Verdict::Confirmed(proof), _) => return Ok(proof),
                 (Verdict::Retry(after), Some(confirmation)) if check.is_leased() => {

@@ -34,11 +34,13 @@ mod offline_dirs;
 mod open;
 mod outbox;
 mod ownership;
+mod parking;
 mod partition_dirs;
 mod partition_locks;
 mod placement;
 mod recovery;
 mod remote;
+mod removal;
 mod replica;
 mod reserve;
 mod settings;
@@ -74,8 +76,11 @@ pub use self::{
 pub(crate) use self::{
     leadership::LeaseConfirmation,
     meters::{LogStatus, StorageLatencies, TopicTraffic},
+    outbox::DirtyPartitions,
+    parking::FollowerSession,
     placement::absolute,
     remote::{Cluster, Operation, PartitionTasks, Remote},
+    removal::Disposal,
     verifications::{VerificationJob, Verifications},
 };
 pub(crate) use directory::{
@@ -153,6 +158,7 @@ struct Shared<I: Io> {
     directories: Vec<Directory<I>>,
     offline: OfflineLogDirs,
     missing: missing::MissingReplicas,
+    retired: Arc<removal::RetiredDirs>,
     reserves: Arc<Reserves>,
     files: Arc<OpenFiles<I>>,
     partitions: Mutex<BTreeMap<TopicPartition, PartitionEntry<I>>>,
@@ -186,6 +192,8 @@ struct PartitionEntry<I: Io> {
     hosted: Arc<HostedPartition<I>>,
     /// The index of its log directory.
     directory: usize,
+    /// Counts the partition in that directory.
+    counted: Arc<()>,
     task: Task<()>,
 }
 
@@ -354,82 +362,6 @@ impl<I: Io> Storage<I> {
         };
         self.set_leadership(&name, leadership);
         Ok(handle)
-    }
-
-    /// Renames a partition's directory to `topic-partition.uuid-delete`, fails its pending
-    /// requests, and removes the directory later. Returns false if the partition did not exist.
-    pub async fn delete(&self, name: &TopicPartition) -> io::Result<bool> {
-        let _partition_lock = self.shared.partition_locks.lock_partition(name).await;
-        let duplicates = self.shared.duplicates(name);
-        for &(index, _) in &duplicates {
-            let dir = self.shared.directories[index].path.join(name.to_string());
-            let delay = self.shared.settings.delete_delay;
-            let discarded = self.shared.discard(&dir, delay).await;
-            self.shared.forget_renamed(index, name, discarded)?;
-        }
-        self.shared.forget_offline(name);
-        let hosted = self.remove_partition(name).await;
-        self.shared.unlist(name).await;
-        let Some(hosted) = hosted else {
-            return Ok(!duplicates.is_empty());
-        };
-        let location = hosted.location();
-        let delay = location.delete_delay();
-        self.shared.discard(&location.dir, delay).await?;
-        Ok(true)
-    }
-
-    /// Closes a partition whose topic is unknown, and renames its directory to
-    /// `topic-partition.uuid-stray`. As in Kafka, it stays until the operator removes it. Returns
-    /// false if the partition did not exist.
-    pub async fn rename_as_stray(&self, name: &TopicPartition) -> io::Result<bool> {
-        let _partition_lock = self.shared.partition_locks.lock_partition(name).await;
-        let duplicates = self.shared.duplicates(name);
-        for &(index, _) in &duplicates {
-            self.shared.rename_as_stray_in(index, name).await?;
-        }
-        self.shared.forget_offline(name);
-        let hosted = self.remove_partition(name).await;
-        self.shared.unlist(name).await;
-        let Some(hosted) = hosted else {
-            return Ok(!duplicates.is_empty());
-        };
-        let location = hosted.location();
-        // A listed partition without a directory would keep a later topic of its name offline.
-        let mut directories = self.shared.directories.iter();
-        let own = directories.find(|it| location.dir.parent() == Some(&it.path));
-        if !location.is_metadata && own.is_some_and(|it| it.stale().contains(name)) {
-            return Err(io::Error::other(
-                "the checkpoints cannot be written; the next start will try again",
-            ));
-        }
-        self.shared.rename_as_stray(&location.dir).await?;
-        Ok(true)
-    }
-
-    /// Stops a partition and removes it from the map. The caller holds the partition's lock.
-    async fn remove_partition(&self, name: &TopicPartition) -> Option<Arc<HostedPartition<I>>> {
-        self.shared.end_move(name).await;
-        let partition = self.shared.partitions().remove(name)?;
-        let PartitionEntry {
-            hosted,
-            task,
-            directory,
-        } = partition;
-        self.shared.directories[directory]
-            .stale()
-            .insert(name.clone());
-        for directory in &self.shared.directories {
-            // The target directory of a move has a checkpoint entry too.
-            directory.forget(name);
-        }
-        self.shared.forget_topic(&hosted);
-        hosted.state().delete();
-        hosted.wakeup.notify_one();
-        // Wait for effects in flight, so that none writes to a later directory of the same name.
-        let _ = task.await;
-        self.shared.files.forget_all(hosted.location().number);
-        Some(hosted)
     }
 
     /// Changes a partition's configuration. Returns false if this node does not host it.
@@ -631,6 +563,10 @@ impl<I: Io> Shared<I> {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Acquire)
+    }
+
     fn background(&self) -> MutexGuard<'_, Vec<Task<()>>> {
         self.background
             .lock()
@@ -695,6 +631,7 @@ impl<I: Io> Shared<I> {
             PartitionEntry {
                 hosted,
                 directory,
+                counted: self.directories[directory].count_partition(),
                 task,
             },
         );

@@ -78,6 +78,7 @@ impl<I: Io> Storage<I> {
             directories,
             offline,
             missing: Default::default(),
+            retired: Arc::default(),
             reserves,
             files,
             partitions: Default::default(),
@@ -290,7 +291,10 @@ impl<I: Io> Shared<I> {
                 }
 
                 match partition_dirs::parse(&entry.name) {
-                    DirKind::Other => self.missing.note_if_stray(&directory.path, &entry.name),
+                    DirKind::Other => {
+                        self.missing.note_if_stray(&directory.path, &entry.name);
+                        self.note_if_retired(&directory.path, &entry.name).await;
+                    }
                     DirKind::Deleted => {
                         deleted.extend(partition_dirs::owner_of_deleted(&entry.name));
                         deleted_dirs.push(directory.path.join(&entry.name));

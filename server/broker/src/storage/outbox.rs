@@ -9,7 +9,7 @@ use std::{
     mem,
     sync::{
         Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -23,6 +23,31 @@ pub struct ReplicaOutbox {
     pub copying: DirtyPartitions,
     /// Partitions whose directory assignment or fault may need reporting to the controller.
     pub placing: DirtyPartitions,
+    /// Tells the checkpoint task whether any topic's high watermark has changed.
+    pub(super) high_watermarks: Generation,
+}
+
+/// A number that differs between two reads if anything was marked between them.
+#[derive(Debug, Default)]
+pub(super) struct Generation {
+    is_marked: AtomicBool,
+    number: AtomicU64,
+}
+
+impl Generation {
+    /// Writes to the shared cache line once between two reads. The caller holds the lock of what it
+    /// has changed.
+    #[inline]
+    pub(super) fn mark(&self) {
+        if !self.is_marked.load(Ordering::Relaxed) {
+            self.is_marked.store(true, Ordering::Release);
+        }
+    }
+
+    pub(super) fn read(&self) -> u64 {
+        let step = u64::from(self.is_marked.swap(false, Ordering::AcqRel));
+        self.number.fetch_add(step, Ordering::AcqRel) + step
+    }
 }
 
 /// A set of changed partitions, with a single consumer.
@@ -76,12 +101,17 @@ impl DirtyPartitions {
             if self.is_stopped.load(Ordering::Acquire) {
                 return None;
             }
-            let new = mem::take(&mut *self.names());
+            let new = self.take();
             if !new.is_empty() {
                 return Some(new);
             }
             self.wakeup.notified().await;
         }
+    }
+
+    /// Takes the changed partitions without waiting.
+    pub(crate) fn take(&self) -> BTreeSet<TopicPartition> {
+        mem::take(&mut *self.names())
     }
 
     fn end(&self) {

@@ -28,7 +28,7 @@ pub(super) const METADATA_TOPIC: &str = "__cluster_metadata";
 /// The suffix of a directory that is being deleted.
 const DELETE: &str = "-delete";
 /// The suffix of a directory that belongs to no topic. It is kept for the operator.
-const STRAY: &str = "-stray";
+pub(super) const STRAY: &str = "-stray";
 /// The suffix of a future replica: the target of a move between log directories.
 const FUTURE: &str = "-future";
 
@@ -62,6 +62,13 @@ pub(super) fn owner_of_deleted(name: &str) -> Option<TopicPartition> {
 /// The [stem](stray_stem) of a directory's name, if it is a stray one.
 pub(super) fn stem_of_stray(name: &str) -> Option<&str> {
     strip_id_suffix(name, STRAY)
+}
+
+/// The partition and the id of a stray directory. A name that was shortened has no partition.
+pub(super) fn parse_stray(name: &str) -> Option<(TopicPartition, u128)> {
+    let stem = stem_of_stray(name).filter(|_| name.len() < NAME_BYTES_MAX)?;
+    let id = name.strip_suffix(STRAY)?.rsplit_once('.')?.1;
+    Some((partition(stem)?, u128::from_str_radix(id, 16).ok()?))
 }
 
 /// What remains of a partition's name in its stray directories.
@@ -190,7 +197,7 @@ impl<I: Io> Shared<I> {
         loop {
             let index = self.choose_directory(name);
             let directory = &self.directories[index];
-            let creating = directory.creating();
+            let creating = directory.count_partition();
             let created = self.create_in(name, topic_id, index, config.clone()).await;
             drop(creating);
             let Err(error) = &created else {
@@ -285,7 +292,7 @@ impl<I: Io> Shared<I> {
 
     /// Durably renames a directory to `-stray`, which frees its name and keeps its data.
     pub(super) async fn rename_as_stray(&self, dir: &Path) -> io::Result<()> {
-        let renamed = self.rename(dir, STRAY).await?;
+        let renamed = self.keep(dir).await?;
         tracing::warn!(
             dir = %dir.display(), renamed = %renamed.display(),
             "renamed a stray partition directory that belongs to no topic"
@@ -293,18 +300,24 @@ impl<I: Io> Shared<I> {
         Ok(())
     }
 
+    /// Like [`Self::rename_as_stray`], without the warning. Returns the new path.
+    pub(super) async fn keep(&self, dir: &Path) -> io::Result<PathBuf> {
+        self.rename(dir, STRAY).await
+    }
+
     async fn rename(&self, dir: &Path, end: &str) -> io::Result<PathBuf> {
+        let id = directory::random_uuid(&self.io);
+        self.rename_with(dir, id, end).await
+    }
+
+    pub(super) async fn rename_with(&self, dir: &Path, id: Uuid, end: &str) -> io::Result<PathBuf> {
         let (Some(root), Some(name)) = (dir.parent(), dir.file_name()) else {
             return Err(io::ErrorKind::InvalidInput.into());
         };
         let name = name.to_string_lossy();
-        // A name with the `-future` suffix inside it would not be recognized later.
-        let name = match parse(&name) {
-            DirKind::Future(of) => of.to_string(),
-            _ => name.into_owned(),
-        };
-        let id = directory::random_uuid(&self.io);
-        let to = root.join(renamed(&name, id, end));
+        // A name with an earlier suffix inside it would not be recognized later.
+        let stem = strip_id_suffix(&name, FUTURE).or_else(|| stem_of_stray(&name));
+        let to = root.join(renamed(stem.unwrap_or(&name), id, end));
         self.io.disk().rename(dir, &to).await?;
         self.io.disk().sync_dir(root).await?;
         Ok(to)
@@ -348,6 +361,10 @@ mod tests {
             assert_eq!(parse(&renamed(name, Uuid::ONE, STRAY)), DirKind::Other);
         }
         let moved = TopicPartition::new("a.b", 12);
+        let stray = renamed("a.b-12", Uuid::ONE, STRAY);
+        assert_eq!(parse_stray(&stray), Some((moved.clone(), 1)));
+        let shortened = format!("{}-1234567", "x".repeat(213));
+        assert_eq!(parse_stray(&renamed(&shortened, Uuid::ONE, STRAY)), None);
         let copy = future(&moved, Uuid::ONE).unwrap();
         assert_eq!(copy, "a.b-12.00000000000000000000000000000001-future");
         assert_eq!(parse(&copy), DirKind::Future(moved));

@@ -30,11 +30,22 @@ impl PartitionLocks {
         &self,
         name: &TopicPartition,
     ) -> (RwLockReadGuard<'_, ()>, MutexGuard<'_, ()>) {
+        (self.keep_open().await, self.lock_name(name).await)
+    }
+
+    /// Makes [`Self::lock_all`] wait. The holder must not take it again: a waiting shutdown would
+    /// block that.
+    pub(super) async fn keep_open(&self) -> RwLockReadGuard<'_, ()> {
+        self.open.read().await
+    }
+
+    /// Locks a partition, for the holder of [`Self::keep_open`].
+    pub(super) async fn lock_name(&self, name: &TopicPartition) -> MutexGuard<'_, ()> {
         // `DefaultHasher::new` has fixed keys, so the result is the same in every process.
         let mut hasher = DefaultHasher::new();
         name.hash(&mut hasher);
         let lock = (hasher.finish() % LOCKS as u64) as usize;
-        (self.open.read().await, self.names[lock].lock().await)
+        self.names[lock].lock().await
     }
 
     /// Waits for all running operations, and blocks new ones.

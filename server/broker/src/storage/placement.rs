@@ -75,11 +75,6 @@ impl<I: Io> Shared<I> {
         if let (Some(only), None) = (data.next(), data.next()) {
             return only;
         }
-        let partitions = self.partitions();
-        let held = |index: usize| {
-            let here = partitions.values().filter(|p| p.directory == index);
-            here.count() + self.directories[index].creations_in_progress()
-        };
         let data = (0..self.directories.len()).filter(is_for_data);
         let now = self.io.now().monotonic;
         let preferred = lock(&self.placement.preferred).get(name).copied();
@@ -91,7 +86,7 @@ impl<I: Io> Shared<I> {
                 self.is_cordoned(index),
                 is_released,
                 preferred != Some(index),
-                held(index),
+                self.directories[index].partition_count(),
             )
         };
         data.min_by_key(cost).unwrap_or(0)

@@ -1,5 +1,6 @@
 //! Examples of each row of the decision table. `world` checks random metadata histories.
 
+mod retirement;
 mod world;
 
 use alloc::{format, string::String, vec};
@@ -114,6 +115,7 @@ fn summary(plan: &Plan) -> [String; 3] {
     let describe = |action: &Action| match action {
         Action::Open { name, .. } => format!("open {name}"),
         Action::Delete { name } => format!("delete {name}"),
+        Action::Retire { name } => format!("retire {name}"),
         Action::RenameAsStray { name } => format!("stray {name}"),
         Action::Configure { name, .. } => format!("configure {name}"),
     };
@@ -235,7 +237,7 @@ fn startup_deletes_reassigned_replicas_and_renames_unknown_ones_as_stray() {
         open("t", 4, NEW),
     ]);
     let plan = reconciler(&image_of(&records)).plan_startup(&stored);
-    let removals = "stray gone-0, stray t-0, stray t-2, stray t-4, delete t-1, delete t-3";
+    let removals = "stray gone-0, stray t-0, stray t-2, stray t-4, retire t-1, retire t-3";
     assert_eq!(summary(&plan), [removals, "", ""]);
 }
 
@@ -267,7 +269,7 @@ fn leader_change_of_an_open_replica_precedes_creations() {
     let plan = plan_for(&mut image, &stored, &records);
     assert_eq!(
         summary(&plan),
-        ["delete t-1", "open t-2", "open t-3, open t-4"]
+        ["retire t-1", "open t-2", "open t-3, open t-4"]
     );
 }
 

@@ -142,7 +142,7 @@ impl Broker {
     fn start(&mut self, image: &MetadataImage) {
         let plan = reconciler(image).plan_startup(&self.stored());
         for action in &plan.removals {
-            if let Action::Delete { name } = action {
+            if let Action::Delete { name } | Action::Retire { name } = action {
                 let topic = image.topic_by_id(self.0[name].topic_id);
                 assert!(topic.is_some(), "NoDeletionWithoutEvidence: {name}");
             }
@@ -162,7 +162,7 @@ impl Broker {
         let (stored, delta) = (self.stored(), MetadataDelta::between(before, image));
         let mut plan = reconciler(image).plan_delta(&delta, |name| stored.get(name).copied());
         plan.keep_records();
-        let deletes = |action| matches!(action, &Action::Delete { .. });
+        let deletes = |action| matches!(action, &Action::Delete { .. } | &Action::Retire { .. });
         assert!(
             !plan.removals.iter().any(deletes),
             "NoDeletionWithoutEvidence"
@@ -207,7 +207,7 @@ impl Broker {
                     "an old topic remains"
                 );
             }
-            Action::Delete { name } | Action::RenameAsStray { name } => {
+            Action::Delete { name } | Action::Retire { name } | Action::RenameAsStray { name } => {
                 let removed = self.0.remove(&name);
                 let partition =
                     removed.and_then(|it| image.partition_by_id(it.topic_id, name.partition));

@@ -119,6 +119,7 @@ impl<I: Io> Mover<I> {
         self.hosted.set_location(location, log_state);
         if let Some(entry) = shared.partitions().get_mut(name) {
             entry.directory = self.pending.to;
+            entry.counted = to.count_partition();
         }
         before.stale().insert(name.clone());
         shared.files.forget_all(from.number);

@@ -29,7 +29,7 @@ const STORAGE_ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
 pub(super) async fn handle<I: Io>(fetch: &Fetch<'_, I>) -> FetchResponse {
     let (broker, limits) = (fetch.broker, fetch.limits());
-    let mut fetches = fetch.topic_partitions(visibility(fetch));
+    let mut fetches = fetch.topic_partitions(visibility(fetch), 0);
     replica_selector::select(broker, fetch.context, fetch.request, &mut fetches);
     if fetch.context.api_version == WITHOUT_LONE_EMPTY_BATCH {
         for partition in &mut fetches {

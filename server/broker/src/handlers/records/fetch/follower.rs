@@ -1,7 +1,12 @@
 //! A follower's fetch: it reports the follower's progress, and reads up to the log end offset.
 
-use std::sync::{MutexGuard, PoisonError};
+use std::{
+    future::pending,
+    pin::pin,
+    sync::{MutexGuard, PoisonError},
+};
 
+use futures_util::future::{Either, select};
 use ottla_core::{
     metadata::throttles::{self, Side},
     replication::Throttle,
@@ -13,7 +18,7 @@ use ottla_wire::{
 };
 
 use super::{
-    Fetch,
+    Fetch, parking,
     read::{self, Delivery, PartitionFetch, Visibility},
     response::{self, PartitionResponse},
 };
@@ -27,13 +32,33 @@ pub(super) fn visibility(id: i32) -> Visibility {
     }
 }
 
-pub(super) async fn handle<I: Io>(fetch: &Fetch<'_, I>, replica: Replica) -> FetchResponse {
+pub(super) async fn handle<I: Io>(mut fetch: Fetch<'_, I>, replica: Replica) -> FetchResponse {
     let (broker, limits) = (fetch.broker, fetch.limits());
-    let mut fetches = fetch.topic_partitions(visibility(replica.id));
-    replica.check(broker, &mut fetches);
-    replica.record_progress(fetch, &fetches, |_| Some(replica.broker_epoch));
-    throttle(broker, &replica, &mut fetches);
-    let permit = read::wait_and_reserve(broker, &broker.replica_memory, limits, &fetches).await;
+    let began = broker.io.now().monotonic;
+    let session = parking::begin(&mut fetch, replica);
+    let mut fetches = prepare(&fetch, replica, 0);
+    loop {
+        {
+            let parked = fetch.session.parked();
+            let waited = pin!(read::wait_for_records(
+                broker, began, limits, &fetches, parked
+            ));
+            let resumed = pin!(async {
+                match &session {
+                    Some(session) => session.wakeup.notified().await,
+                    None => pending().await,
+                }
+            });
+            if let Either::Left(_) = select(waited, resumed).await {
+                break;
+            }
+        }
+        if let Some(session) = &session {
+            parking::resume(&mut fetch, session);
+            fetches.extend(prepare(&fetch, replica, fetches.len()));
+        }
+    }
+    let permit = read::reserve(broker, &broker.replica_memory, began, limits, &fetches).await;
     let results = read::read_all(
         &fetches,
         limits.max_bytes,
@@ -43,9 +68,21 @@ pub(super) async fn handle<I: Io>(fetch: &Fetch<'_, I>, replica: Replica) -> Fet
     )
     .await;
     record_throttled_bytes(broker, &fetches, &results);
-    let mut response = response::build(fetch, results);
+    let (mut response, omitted) = response::build_with_omitted(&fetch, results);
+    if let Some(session) = &session {
+        parking::park(&fetch, session, &fetches, omitted);
+    }
     leader_hints::add_to_fetch(broker, fetch.context, &mut response);
     response
+}
+
+/// Looks up the request's partitions from position `from` on, and reports the follower's progress.
+fn prepare<I: Io>(fetch: &Fetch<'_, I>, replica: Replica, from: usize) -> Vec<PartitionFetch<I>> {
+    let mut fetches = fetch.topic_partitions(visibility(replica.id), from);
+    replica.check(fetch.broker, &mut fetches);
+    replica.record_progress(fetch, &fetches, |_| Some(replica.broker_epoch));
+    throttle(fetch.broker, &replica, &mut fetches);
+    fetches
 }
 
 /// The replica that sent a fetch.

@@ -8,6 +8,7 @@
 mod consumer;
 mod follower;
 mod metadata_log;
+mod parking;
 pub(super) mod read;
 mod replica_selector;
 mod response;
@@ -36,7 +37,7 @@ use crate::{
     context::RequestContext,
     handlers::partition_lookup,
     security::Access,
-    storage::TopicPartition,
+    storage::{PartitionHandle, TopicPartition},
 };
 
 /// The first version that identifies topics by id.
@@ -77,7 +78,7 @@ pub async fn handle<I: Io>(
     };
     match replica {
         _ if context.connection.is_for_controllers => metadata_log::handle(&fetch, replica).await,
-        Some(replica) => follower::handle(&fetch, replica).await,
+        Some(replica) => follower::handle(fetch, replica).await,
         None => consumer::handle(&fetch).await,
     }
 }
@@ -87,7 +88,8 @@ struct Fetch<'a, I: Io> {
     broker: &'a Arc<Broker<I>>,
     context: &'a RequestContext,
     request: &'a FetchRequest,
-    /// Lists all partitions to read, also those that an incremental request omits.
+    /// Lists all partitions to read, also those that an incremental request omits, unless they are
+    /// parked.
     session: Context<FetchSessionKey>,
 }
 
@@ -101,28 +103,32 @@ impl<I: Io> Fetch<'_, I> {
         }
     }
 
-    /// Looks up the session's partitions among the topics that this broker hosts. A consumer
-    /// needs Read on each, in every request of its session.
-    fn topic_partitions(&self, visibility: Visibility) -> Vec<PartitionFetch<I>> {
-        let by_id = self.context.api_version >= TOPIC_IDS;
+    /// Looks up the session's partitions from position `from` on, among the topics that this broker
+    /// hosts. A consumer needs Read on each, in every request of its session.
+    fn topic_partitions(&self, visibility: Visibility, from: usize) -> Vec<PartitionFetch<I>> {
         let access = self.broker.access(self.context);
-        let is_follower = Replica::of(self.request).is_some();
-        let find = |key: &FetchSessionKey| {
-            let requested = (&key.topic, key.topic_id, by_id);
-            let topic = match is_follower {
-                true => partition_lookup::resolve(self.broker, &key.topic, key.topic_id, by_id),
-                false => partition_lookup::resolve_for(
-                    self.broker,
-                    (&access, Operation::READ),
-                    requested,
-                ),
-            }?;
-            let name = TopicPartition::new(topic, key.partition);
-            partition_lookup::find_hosted(self.broker, &name, key.topic_id)
-        };
+        let consumer = visibility.replica.is_none().then_some(&access);
         let fetch = |(key, requested): &(FetchSessionKey, PartitionRequest)| {
-            PartitionFetch::new(find(key), *requested, visibility)
+            PartitionFetch::new(self.find(key, consumer), *requested, visibility)
         };
-        self.session.partitions.iter().map(fetch).collect()
+        self.session.partitions[from..].iter().map(fetch).collect()
+    }
+
+    fn find(
+        &self,
+        key: &FetchSessionKey,
+        consumer: Option<&Access<'_>>,
+    ) -> Result<PartitionHandle<I>, ErrorCode> {
+        let by_id = self.context.api_version >= TOPIC_IDS;
+        let topic = match consumer {
+            None => partition_lookup::resolve(self.broker, &key.topic, key.topic_id, by_id),
+            Some(access) => partition_lookup::resolve_for(
+                self.broker,
+                (access, Operation::READ),
+                (&key.topic, key.topic_id, by_id),
+            ),
+        }?;
+        let name = TopicPartition::new(topic, key.partition);
+        partition_lookup::find_hosted(self.broker, &name, key.topic_id)
     }
 }

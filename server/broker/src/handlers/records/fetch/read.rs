@@ -17,12 +17,12 @@ use futures_util::{
 };
 use ottla_core::{
     fetch::{
-        Completion, DelayedFetch, FetchLimits, FetchStart, PartitionRequest, PartitionStatus,
-        Wakeup,
+        Completion, DelayedFetch, FetchLimits, FetchStart, PartitionRequest,
+        PartitionResponseSummary, PartitionStatus, Wakeup,
     },
     log::{index::txn::AbortedTxn, read::empty_batches},
-    partition::FetchingReplica,
-    partition::{EpochEnd, Offsets},
+    partition::{EpochEnd, FetchingReplica, Offsets, parking::SessionEntry},
+    time::Instant,
 };
 use ottla_io::Io;
 use ottla_wire::ErrorCode;
@@ -95,8 +95,20 @@ pub(crate) async fn wait_and_reserve<I: Io>(
     limits: FetchLimits,
     fetches: &[PartitionFetch<I>],
 ) -> Option<ResponsePermit> {
+    let began = broker.io.now().monotonic;
+    wait_for_records(broker, began, limits, fetches, 0).await;
+    reserve(broker, memory, began, limits, fetches).await
+}
+
+/// Waits until a fetch that also has `parked` partitions can complete.
+pub(super) async fn wait_for_records<I: Io>(
+    broker: &Broker<I>,
+    began: Instant,
+    limits: FetchLimits,
+    fetches: &[PartitionFetch<I>],
+    parked: usize,
+) {
     let io = &broker.io;
-    let began = io.now().monotonic;
     // No connection may be silent for longer than the idle timeout.
     let max_wait = limits
         .max_wait
@@ -107,13 +119,27 @@ pub(crate) async fn wait_and_reserve<I: Io>(
     match DelayedFetch::start(
         began,
         FetchLimits { max_wait, ..limits },
-        fetches.len(),
+        fetches.len() + parked,
         is_redirected,
     ) {
         FetchStart::Poll => fetches.iter().for_each(PartitionFetch::request_sync),
         FetchStart::Complete => {}
+        FetchStart::Delay(delayed) if fetches.is_empty() => {
+            io.sleep_until(delayed.deadline()).await
+        }
         FetchStart::Delay(delayed) => wait(io, delayed, fetches).await,
     }
+}
+
+/// Waits for records in tiered storage, and then for the memory of the response.
+pub(super) async fn reserve<I: Io>(
+    broker: &Broker<I>,
+    memory: &ResponseMemory,
+    began: Instant,
+    limits: FetchLimits,
+    fetches: &[PartitionFetch<I>],
+) -> Option<ResponsePermit> {
+    let io = &broker.io;
     if let Some(remote) = broker.storage.remote() {
         let left = began
             .after(remote.settings().fetch_max_wait)
@@ -274,9 +300,28 @@ impl<I: Io> PartitionFetch<I> {
             .filter(|_| plan.diverging.is_none())
     }
 
+    /// The partition of a follower's fetch, and the fetch as its session has it after `result`.
+    pub(super) fn session_entry(
+        &self,
+        result: &PartitionResponseSummary,
+    ) -> Option<(&PartitionHandle<I>, SessionEntry)> {
+        let entry = SessionEntry {
+            replica: self.replica()?,
+            query: self.query(1, true),
+            high_watermark: result.high_watermark,
+            log_start: result.log_start,
+        };
+        Some((self.partition.as_ref().ok()?, entry))
+    }
+
     fn plan(&self, max_bytes: usize, at_least_one: bool) -> Result<ReadPlan, ErrorCode> {
         let partition = self.partition.as_ref().map_err(|code| *code)?;
-        let query = FetchQuery {
+        let plan = partition.plan_fetch_for(self.query(max_bytes, at_least_one), self.replica());
+        plan.map_err(|error| errors::of_query(&error))
+    }
+
+    fn query(&self, max_bytes: usize, at_least_one: bool) -> FetchQuery {
+        FetchQuery {
             offset: self.requested.fetch_offset,
             max_bytes,
             at_least_one,
@@ -284,14 +329,12 @@ impl<I: Io> PartitionFetch<I> {
             current_leader_epoch: known_epoch(self.requested.current_leader_epoch),
             last_fetched_epoch: self.last_epoch,
             anywhere: self.visibility.anywhere,
-        };
-        let log_start = self.requested.log_start_offset;
-        let replica = self
-            .visibility
-            .replica
-            .map(|id| FetchingReplica { id, log_start });
-        let plan = partition.plan_fetch_for(query, replica);
-        plan.map_err(|error| errors::of_query(&error))
+        }
+    }
+
+    fn replica(&self) -> Option<FetchingReplica> {
+        let (id, log_start) = (self.visibility.replica?, self.requested.log_start_offset);
+        Some(FetchingReplica { id, log_start })
     }
 
     fn status(&self, plan: &ReadPlan) -> PartitionStatus {

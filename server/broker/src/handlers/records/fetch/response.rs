@@ -15,6 +15,7 @@ use ottla_wire::{
 
 use super::{
     Fetch,
+    follower::Replica,
     read::{Delivery, PartitionFetch, PartitionRead},
     session,
 };
@@ -142,6 +143,14 @@ impl PartitionResponse {
 /// Builds the response: omits partitions that are unchanged in the session, and groups the rest by
 /// topic.
 pub(super) fn build<I: Io>(fetch: &Fetch<'_, I>, results: Vec<PartitionResponse>) -> FetchResponse {
+    build_with_omitted(fetch, results).0
+}
+
+/// Like [`build`]. Also returns the omitted results of a follower, with their positions.
+pub(super) fn build_with_omitted<I: Io>(
+    fetch: &Fetch<'_, I>,
+    results: Vec<PartitionResponse>,
+) -> (FetchResponse, Vec<(usize, PartitionResponseSummary)>) {
     let summaries: Vec<_> = results.iter().map(|result| result.summary).collect();
     let bytes: usize = summaries.iter().map(|summary| summary.record_bytes).sum();
     fetch
@@ -152,8 +161,11 @@ pub(super) fn build<I: Io>(fetch: &Fetch<'_, I>, results: Vec<PartitionResponse>
         .inc_by(bytes as u64);
     let finished = match session::finish(fetch.broker, &fetch.session, &summaries) {
         Ok(finished) => finished,
-        Err(code) => return failed(code),
+        Err(code) => return (failed(code), Vec::new()),
     };
+    let is_follower = Replica::of(fetch.request).is_some();
+    let summaries = summaries.into_iter().enumerate();
+    let omitted = Vec::from_iter(summaries.filter(|(at, _)| is_follower && !finished.sent[*at]));
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();
     let partitions = fetch.session.partitions.iter().zip(results);
     let sent = partitions.enumerate().filter(|(at, _)| finished.sent[*at]);
@@ -187,11 +199,12 @@ pub(super) fn build<I: Io>(fetch: &Fetch<'_, I>, results: Vec<PartitionResponse>
             }
         }
     }
-    FetchResponse {
+    let response = FetchResponse {
         session_id: finished.session_id,
         responses,
         ..Default::default()
-    }
+    };
+    (response, omitted)
 }
 
 /// The response for an error of the whole request.
