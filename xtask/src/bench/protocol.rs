@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     io::{self, Read, Write},
     net::TcpStream,
+    sync::LazyLock,
     time::Duration,
 };
 
@@ -40,6 +41,17 @@ pub(super) fn batch(offset: i64, timestamp: i64, records: usize, bytes: usize) -
     batch
 }
 
+/// A copy of `batch` from an idempotent producer in epoch 0.
+pub(super) fn with_producer(batch: &[u8], producer_id: i64, sequence: i32) -> Vec<u8> {
+    let mut batch = batch.to_vec();
+    batch[43..51].copy_from_slice(&producer_id.to_be_bytes());
+    batch[51..53].fill(0);
+    batch[53..57].copy_from_slice(&sequence.to_be_bytes());
+    let checksum = crc32c(&batch[21..]);
+    batch[17..21].copy_from_slice(&checksum.to_be_bytes());
+    batch
+}
+
 /// Bytes that do not compress. An S3 server or a file system would store zeros compressed, and the
 /// row would measure its codec.
 fn noise() -> impl Iterator<Item = u8> {
@@ -59,12 +71,14 @@ fn varint(number: usize) -> Vec<u8> {
     bytes
 }
 
-/// Bitwise CRC-32C, which is fast enough for batches that are built once.
 fn crc32c(bytes: &[u8]) -> u32 {
-    !bytes.iter().fold(!0, |sum, byte| {
-        (0..8).fold(sum ^ u32::from(*byte), |sum, _| {
-            (sum >> 1) ^ (0x82f6_3b78 & (sum & 1).wrapping_neg())
-        })
+    static TABLE: LazyLock<[u32; 256]> = LazyLock::new(|| {
+        let shift = |sum: u32, _| (sum >> 1) ^ (0x82f6_3b78 & (sum & 1).wrapping_neg());
+        std::array::from_fn(|byte| (0..8).fold(byte as u32, shift))
+    });
+    let table = &*TABLE;
+    !bytes.iter().fold(!0, |sum: u32, byte| {
+        (sum >> 8) ^ table[(sum as u8 ^ byte) as usize]
     })
 }
 
@@ -96,28 +110,28 @@ pub(super) fn produce_request(topic: &str, batches: &[(i32, &[u8])]) -> Vec<u8> 
 }
 
 /// The unread rest of a response.
-struct Fields<'a>(&'a [u8]);
+pub(super) struct Fields<'a>(pub(super) &'a [u8]);
 
 impl<'a> Fields<'a> {
-    fn take(&mut self, len: usize) -> io::Result<&'a [u8]> {
+    pub(super) fn take(&mut self, len: usize) -> io::Result<&'a [u8]> {
         let taken = self.0.split_off(..len);
         taken.ok_or_else(|| io::Error::other("truncated response"))
     }
 
     /// A signed big-endian integer of `len` bytes.
-    fn number(&mut self, len: usize) -> io::Result<i64> {
+    pub(super) fn number(&mut self, len: usize) -> io::Result<i64> {
         let mut bytes = [0; 8];
         bytes[..len].copy_from_slice(self.take(len)?);
         Ok(i64::from_be_bytes(bytes) >> (64 - 8 * len))
     }
 
     /// The items of an array or a string, whose length has `len` bytes. Null is empty.
-    fn items(&mut self, len: usize, item_bytes: usize) -> io::Result<&'a [u8]> {
+    pub(super) fn items(&mut self, len: usize, item_bytes: usize) -> io::Result<&'a [u8]> {
         let count = self.number(len)?.max(0) as usize;
         self.take(count * item_bytes)
     }
 
-    fn error_code(&mut self) -> io::Result<()> {
+    pub(super) fn error_code(&mut self) -> io::Result<()> {
         match self.number(2)? {
             0 => Ok(()),
             code => Err(io::Error::other(format!("error code {code}"))),
@@ -125,7 +139,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Skips to the partitions of the only topic, and returns their number.
-    fn partitions(&mut self) -> io::Result<i64> {
+    pub(super) fn partitions(&mut self) -> io::Result<i64> {
         self.take(4)?;
         self.items(2, 1)?;
         self.number(4)
@@ -166,7 +180,8 @@ impl Connection {
         self.stream.write_all(request)
     }
 
-    fn receive(&mut self) -> io::Result<Fields<'_>> {
+    /// Reads a response, and skips its correlation id.
+    pub(super) fn receive(&mut self) -> io::Result<Fields<'_>> {
         let mut len = [0; 4];
         self.stream.read_exact(&mut len)?;
         let len = u32::from_be_bytes(len) as usize;

@@ -41,15 +41,22 @@ const ITERATIONS: i64 = 1000;
 pub(super) fn fill(mut broker: Broker, segments: u32) -> Result<Broker, Failure> {
     let failed = |error: io::Error| Failure::Start("a stored partition".into(), error);
     broker.end().map_err(Failure::Found)?;
-    let dir = broker.data.join(format!("{TOPIC}-0"));
+    write_segments(&broker.data, segments).map_err(failed)?;
+    broker.respawn()
+}
+
+/// Writes `segments` segments into the empty partition of a stopped broker, whose log directory is
+/// `data`. Returns the log end offset.
+pub(super) fn write_segments(data: &Path, segments: u32) -> io::Result<i64> {
+    let dir = data.join(format!("{TOPIC}-0"));
     let end = i64::from(segments) * OFFSETS;
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = now.map_or(0, |now| now.as_millis() as i64);
     for at in 0..i64::from(segments) {
-        segment(&dir, at * OFFSETS, now - end).map_err(failed)?;
+        segment(&dir, at * OFFSETS, now - end)?;
     }
-    checkpoints(&broker.data, &dir, end).map_err(failed)?;
-    broker.respawn()
+    checkpoints(data, &dir, end)?;
+    Ok(end)
 }
 
 /// Updates the empty partition's checkpoints and producer snapshot to the log end offset `end`.
@@ -62,6 +69,8 @@ fn checkpoints(data: &Path, dir: &Path, end: i64) -> io::Result<()> {
         let (old, new) = (format!("{TOPIC} 0 0\n"), format!("{TOPIC} 0 {end}\n"));
         fs::write(data.join(name), text.replace(&old, &new))?;
     }
+    // Epoch 0 starts at offset 0. Without the entry, recovery would read the whole log to find it.
+    fs::write(dir.join("leader-epoch-checkpoint"), "0\n1\n0 0\n")?;
     // The snapshot has no producers, so it only needs a new name.
     let snapshot = dir.join(format!("{:020}.snapshot", 0));
     if snapshot.exists() {
@@ -148,6 +157,17 @@ pub(super) fn operations(address: &str) -> Result<Vec<(&'static str, f64)>, Fail
         ])
     })();
     medians.map_err(failed)
+}
+
+/// The partition's high watermark.
+pub(super) fn end_offset(address: &str) -> io::Result<i64> {
+    Client::connect(address)?.offset_of(-1)
+}
+
+/// Fetches the last record of each of the first `segments` segments, and checks its offset.
+pub(super) fn fetch_from_each(address: &str, segments: u32) -> io::Result<()> {
+    let mut client = Client::connect(address)?;
+    (1..=i64::from(segments)).try_for_each(|count| client.fetch(count * OFFSETS - 1))
 }
 
 fn expect(condition: bool, message: &str) -> io::Result<()> {
