@@ -93,13 +93,14 @@ where
     let (sender, output) = oneshot::channel();
     let (abort, registration) = AbortHandle::new_pair();
     let future = Abortable::new(future, registration);
-    let future = Box::pin(async move {
-        if let Ok(output) = future.await {
+    // An async block would hold the future twice: as a capture, and while it awaits it.
+    let future = futures_util::FutureExt::map(future, |result| {
+        if let Ok(output) = result {
             // The send fails if the handle was dropped, which is harmless.
             let _ = sender.send(output);
         }
     });
-    (Task { output, abort }, future)
+    (Task { output, abort }, Box::pin(future))
 }
 
 /// Handle of a spawned task. Awaiting it yields the task's output.

@@ -53,6 +53,11 @@ impl Partition {
         self.idle_follower(entry).is_some_and(Replica::is_parked)
     }
 
+    pub(crate) fn free_buffers(&mut self) {
+        self.effects.shrink_to_fit();
+        self.waiters.free_buffers();
+    }
+
     /// The entry's follower, if it is in the ISR and has all that this leader could send it.
     fn idle_follower(&self, entry: &SessionEntry) -> Option<&Replica> {
         let fetched = self.fetch_for_replica(&entry.query, entry.replica).ok()?;

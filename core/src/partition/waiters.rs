@@ -96,6 +96,15 @@ impl Waiters {
         self.reads.remove(&ticket);
     }
 
+    pub(super) fn free_buffers(&mut self) {
+        self.writes.shrink_to_fit();
+        self.commits.shrink_to_fit();
+        if self.reads.is_empty() {
+            // An emptied map keeps its root node.
+            self.reads = BTreeMap::new();
+        }
+    }
+
     pub(super) fn has_reads(&self) -> bool {
         !self.reads.is_empty()
     }

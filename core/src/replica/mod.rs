@@ -325,6 +325,15 @@ impl Replica {
         })
     }
 
+    /// Frees the buffers of a replica that is idle.
+    #[doc(hidden)]
+    pub fn free_buffers(&mut self) {
+        self.outputs = Vec::new();
+        if let Some(partition) = &mut self.partition {
+            partition.free_buffers();
+        }
+    }
+
     /// The log start offset in the checkpoint file.
     #[must_use]
     pub fn checkpointed_log_start(&self) -> i64 {

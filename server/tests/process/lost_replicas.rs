@@ -1,6 +1,6 @@
 //! Brokers that return without some of their records.
 
-use std::fs;
+use std::{fs, path::PathBuf};
 
 use crate::{
     broker::Process,
@@ -176,10 +176,9 @@ fn only_replica_stays_offline_until_its_journal_is_back_or_the_loss_is_accepted(
     }
 }
 
-#[test]
-fn followers_keep_committed_records_that_a_cleanly_elected_leader_lacks() {
-    let hosts = Hosts::new();
-    let [_first, second, third] = hosts.trio("");
+/// Stops brokers 2 and 3, which have two records of `t`. Broker 3, the leader, loses them.
+fn stop_and_lose_the_leaders_records(hosts: &Hosts) -> Process {
+    let [first, second, third] = hosts.trio("log.segment.delete.delay.ms=0");
     hosts.ask(1, "partition reassign t:0=3,2");
     hosts.output("produce t", "one\n");
     hosts.output("produce t", "two\n");
@@ -191,6 +190,84 @@ fn followers_keep_committed_records_that_a_cleanly_elected_leader_lacks() {
         fs::remove_file(hosts.data(3).join(format!("{name}-offset-checkpoint"))).unwrap();
     }
     fs::remove_file(hosts.path("data3/ottla-clean")).unwrap();
+    first
+}
+
+/// The directories of `t-0` on a host, under any name.
+fn directories(hosts: &Hosts, host: u8) -> Vec<PathBuf> {
+    let entries = fs::read_dir(hosts.data(host)).unwrap().flatten();
+    let own = entries.filter(|it| it.file_name().to_string_lossy().starts_with("t-0"));
+    own.map(|it| it.path()).collect()
+}
+
+#[test]
+fn replica_that_was_replaced_keeps_the_committed_records_that_the_leader_lacks() {
+    let hosts = Hosts::new();
+    let _first = stop_and_lose_the_leaders_records(&hosts);
+    let _third = hosts.start(3);
+    hosts.ask(1, "partition reassign t:0=3,1");
+    let second = hosts.start(2);
+    assert!(
+        wait(|| second.errors().contains("may be their last copy")),
+        "{}",
+        second.errors()
+    );
+    second.terminate();
+    let _second = hosts.start(2);
+    hosts.wait_until_healthy(2);
+    let [kept] = &directories(&hosts, 2)[..] else {
+        panic!("{:?}", directories(&hosts, 2));
+    };
+    let segment = fs::read(kept.join("00000000000000000000.log")).unwrap();
+    assert!(segment.windows(3).any(|it| it == b"one"));
+}
+
+#[test]
+fn replica_that_was_replaced_is_deleted_once_a_leader_confirms_its_records() {
+    let hosts = Hosts::new();
+    let [_first, second, third] = hosts.trio("log.segment.delete.delay.ms=0");
+    hosts.output("produce t", "one\n");
+    second.terminate();
+    hosts.ask(1, "partition reassign t:0=3");
+    assert!(wait(|| directories(&hosts, 1).is_empty()));
+    third.terminate();
+    let second = hosts.start(2);
+    assert!(wait(|| !hosts.path("data2/t-0").exists()));
+    second.kill();
+    let second = hosts.start(2);
+    assert_eq!(directories(&hosts, 2).len(), 1);
+    let _third = hosts.start(3);
+    assert!(wait(|| directories(&hosts, 2).is_empty()));
+    assert!(!second.errors().contains("last copy"));
+    hosts.assert_records("one\n");
+}
+
+#[test]
+fn follower_of_an_idle_partition_leaves_the_isr_when_it_stops_fetching() {
+    let hosts = Hosts::new();
+    let config = "replica.lag.time.max.ms=2000\nbroker.session.timeout.ms=600000";
+    let [_first, _second, third] = hosts.trio(config);
+    hosts.ask(1, "partition reassign t:0=1,3");
+    hosts.ask(1, "partition elect --all");
+    hosts.output("produce t", "one\n");
+    let isr = || {
+        let json = hosts.output("topic describe t --json", "");
+        let json = json.replace(char::is_whitespace, "");
+        let list = json.split("\"isr\":[").nth(1).unwrap_or_default();
+        list.split(']').next().unwrap_or_default().to_owned()
+    };
+    // The session parks the partition within a few requests.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    third.freeze();
+    assert!(wait(|| isr() == "1"), "{}", isr());
+    third.resume();
+    assert!(wait(|| isr().contains('3')), "{}", isr());
+}
+
+#[test]
+fn followers_keep_committed_records_that_a_cleanly_elected_leader_lacks() {
+    let hosts = Hosts::new();
+    let _first = stop_and_lose_the_leaders_records(&hosts);
     let [third, _second] = [3, 2].map(|host| hosts.start(host));
     hosts.assert_health_reports("node 2 keeps committed records that the leader lacks: t-0");
     third.terminate();

@@ -85,9 +85,9 @@ impl Reconciler<'_> {
             return Verdict::Delete;
         }
         // A leader that copied a compacted log does not know the epochs that were compacted away.
+        // It cannot be told from one with a diverging tail, so the replica is kept.
         let covers = |end: EpochEnd| {
-            end.end_offset >= own.end_offset
-                && (end.leader_epoch == own.leader_epoch || config.log.compact)
+            end.end_offset >= own.end_offset && end.leader_epoch == own.leader_epoch
         };
         match leader_end {
             Some(end) if covers(end) => Verdict::Delete,

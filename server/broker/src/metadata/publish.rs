@@ -3,7 +3,7 @@
 //! response is sent, so the client's next request sees the change.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{PoisonError, RwLock},
 };
 
@@ -112,7 +112,7 @@ impl<I: Io> Publisher<I> {
         };
         let plan = self.reconciler(&image).plan_delta(delta, stored);
         let deleted = delta.deleted_topics().map(|(id, _)| id).collect();
-        self.execute(io, &image, plan, deleted)
+        self.execute(io, &image, plan, Some(deleted))
     }
 
     /// Like [`Publisher::apply_delta`], for the whole image at startup.
@@ -133,7 +133,7 @@ impl<I: Io> Publisher<I> {
             );
         }
         let plan = self.reconciler(&image).plan_startup(&stored);
-        self.execute(io, &image, plan, Vec::new())
+        self.execute(io, &image, plan, None)
     }
 
     /// Corrects the set of missing replicas with the metadata. Returns those on lost disks.
@@ -158,17 +158,25 @@ impl<I: Io> Publisher<I> {
         )
     }
 
+    /// `deleted_topics` is `None` at startup, when the broker may have missed deletions.
     fn execute(
         &self,
         io: &I,
         image: &MetadataImage,
         mut plan: Plan,
-        mut deleted_topics: Vec<Uuid>,
+        mut deleted_topics: Option<BTreeSet<Uuid>>,
     ) -> Option<PartitionUpdate> {
         if self.has_skipped_records {
             plan.keep_records();
-            deleted_topics.clear();
+            deleted_topics = None;
         }
+        let mut unknown_topics = BTreeSet::new();
+        if deleted_topics.is_none() {
+            let retired = self.storage.retired().list().into_iter();
+            unknown_topics.extend(retired.map(|(_, it)| it.topic_id));
+            unknown_topics.retain(|id| image.topic_by_id(*id).is_none());
+        }
+        let deleted_topics = deleted_topics.unwrap_or_default();
         let move_rate = log_dir_move_rate(image, self.settings.node_id);
         self.storage.limit_moves(move_rate);
         let broker = ConfigResource::broker(self.settings.node_id);
@@ -183,7 +191,7 @@ impl<I: Io> Publisher<I> {
         for (name, directory) in &plan.expected {
             self.storage.expect_replica(name, *directory);
         }
-        if !plan.has_actions() {
+        if !plan.has_actions() && unknown_topics.is_empty() {
             return None;
         }
         let (task_io, storage) = (io.clone(), self.storage.clone());
@@ -193,8 +201,9 @@ impl<I: Io> Publisher<I> {
             buggify::pause!(task_io, LATE_PARTITION_UPDATE);
             let removals = plan.removals.into_iter().filter_map(removal).collect();
             storage.remove_all(removals, IO_CONCURRENCY).await;
-            if !deleted_topics.is_empty() {
-                storage.delete_retired_of(&deleted_topics).await;
+            if !(deleted_topics.is_empty() && unknown_topics.is_empty()) {
+                let ended = storage.end_retirements(&deleted_topics, &unknown_topics);
+                ended.await;
             }
             let mut unopened = Vec::new();
             for action in plan.updates {

@@ -475,6 +475,9 @@ impl<I: Io> Fetcher<I> {
             }
         }
         let is_delivered = partition.on_fetch_response(sent.topic_id, sent.fetch, leader_log);
+        if is_empty && connection.number == SESSION {
+            partition.free_buffers();
+        }
         let is_idle = is_empty
             && connection.number != SESSION
             && partition.pending_fetch() == Some(sent.fetch);

@@ -79,7 +79,7 @@ async fn decide<I: Io>(
                 tracing::error!(
                     dir = %kept.display(), committed_end = retired.committed.end_offset,
                     leader_end = leader_end.map(|it| it.end_offset),
-                    "the leader lacks committed records of a replica that was reassigned from this broker; keeping its directory, which may be their last copy"
+                    "the leader does not confirm the committed records of a replica that was reassigned from this broker; keeping its directory, which may be their last copy"
                 );
             }
         }

@@ -445,6 +445,7 @@ impl ReplicaState {
 
     /// Frees the capacity that an idle partition does not need.
     pub(super) fn free_buffers(&mut self) {
+        self.replica.free_buffers();
         self.effects.shrink_to_fit();
         if self.waiting.is_empty() {
             self.waiting = BTreeMap::new();

@@ -72,8 +72,10 @@ impl<I: Io> PartitionHandle<I> {
                 let offline = || state.replica.offline_error();
                 check.poll(now, until, state.partition().ok_or_else(offline))?
             };
-            if let Verdict::Retry(_) = verdict {
-                // A parked follower reports no fetches.
+            // A parked follower reports no fetches. A lease usually makes them unnecessary.
+            if let Verdict::Retry(after) = verdict
+                && (!check.is_leased() || now.since(began) >= after)
+            {
                 self.resume(None);
             }
             match (verdict, &confirmation) {

@@ -271,11 +271,22 @@ impl<I: Io> Shared<I> {
         }
     }
 
+    /// Like [`Self::unlist`], for all closed partitions.
+    pub(super) async fn unlist_all(&self) {
+        for (index, directory) in self.directories.iter().enumerate() {
+            let has_any = !directory.stale().is_empty();
+            self.rewrite_if(index, has_any).await;
+        }
+    }
+
     pub(super) async fn unlist_in(&self, index: usize, name: &TopicPartition) {
-        let directory = &self.directories[index];
-        let is_listed = directory.stale().contains(name);
-        if is_listed && self.checkpoint(index, CheckpointFiles::All).await.is_err() {
-            directory.anchor_advanced.notify_one();
+        let is_listed = self.directories[index].stale().contains(name);
+        self.rewrite_if(index, is_listed).await;
+    }
+
+    async fn rewrite_if(&self, index: usize, is_needed: bool) {
+        if is_needed && self.checkpoint(index, CheckpointFiles::All).await.is_err() {
+            self.directories[index].anchor_advanced.notify_one();
         }
     }
 }

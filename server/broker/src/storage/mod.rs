@@ -607,13 +607,17 @@ impl<I: Io> Shared<I> {
         self.topics.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Forgets a topic's id when its last partition is gone.
+    /// Forgets a topic's id when its last partition is gone. An earlier topic of the same name may
+    /// still have partitions.
     fn forget_topic(&self, hosted: &HostedPartition<I>) {
         let first = TopicPartition::new(Arc::clone(&hosted.name.topic), i32::MIN);
         let partitions = self.partitions();
-        let remaining = partitions.range(first..).next();
-        if remaining.is_none_or(|(name, _)| name.topic != hosted.name.topic) {
-            self.topics().retain(|_, name| *name != hosted.name.topic);
+        let later = partitions.range(first..).map(|(_, it)| &it.hosted);
+        let mut of_name = later.take_while(|it| it.name.topic == hosted.name.topic);
+        if let Some(id) = hosted.topic.id()
+            && !of_name.any(|it| it.topic == hosted.topic)
+        {
+            self.topics().remove(&id);
         }
     }
 

@@ -140,6 +140,11 @@ impl<I: Io> PartitionHandle<I> {
         }
     }
 
+    /// Frees the buffers of a follower that has nothing to fetch.
+    pub(crate) fn free_buffers(&self) {
+        self.hosted.state().free_buffers();
+    }
+
     /// The pending fetch, if it is for `leader`. The partition is added to `ended` when it is no
     /// longer pending.
     pub(crate) fn watch_fetch(

@@ -2,7 +2,7 @@
 //! renamed.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
@@ -76,6 +76,7 @@ impl<I: Io> Storage<I> {
     async fn remove(&self, name: &TopicPartition, disposal: Disposal) -> io::Result<bool> {
         let _partition_lock = self.shared.partition_locks.lock_partition(name).await;
         let closed = self.close(name.clone(), disposal).await?;
+        self.shared.unlist(name).await;
         self.dispose(closed).await
     }
 
@@ -100,6 +101,7 @@ impl<I: Io> Storage<I> {
             }
         };
         let closed = run_parallel_io(io, "close-partitions", concurrency, removals, close).await;
+        self.shared.unlist_all().await;
         let (storage, closed) = (self.clone(), closed.into_iter().flatten().collect());
         let dispose = move |closed: Closed<I>| {
             let (storage, name, disposal) = (storage.clone(), closed.name.clone(), closed.disposal);
@@ -117,7 +119,7 @@ impl<I: Io> Storage<I> {
         let shared = &self.shared;
         let duplicates = shared.duplicates(&name);
         for &(index, _) in &duplicates {
-            if disposal == Disposal::Stray {
+            if disposal != Disposal::Delete {
                 shared.rename_as_stray_in(index, &name).await?;
             } else {
                 let dir = shared.directories[index].path.join(name.to_string());
@@ -126,7 +128,16 @@ impl<I: Io> Storage<I> {
             }
         }
         shared.forget_offline(&name);
-        let retired = self.get(&name).and_then(|it| {
+        let handle = self.get(&name);
+        // No leader can confirm the records of a log that cannot be opened.
+        let is_unknown = handle
+            .as_ref()
+            .is_some_and(|it| it.offsets_if_open().is_none());
+        let disposal = match disposal {
+            Disposal::Retire if is_unknown => Disposal::Stray,
+            other => other,
+        };
+        let retired = handle.and_then(|it| {
             Some(Retired {
                 topic_id: it.hosted.topic.id()?,
                 partition: name.partition,
@@ -145,7 +156,6 @@ impl<I: Io> Storage<I> {
 
     async fn dispose(&self, closed: Closed<I>) -> io::Result<bool> {
         let (shared, name) = (&self.shared, &closed.name);
-        shared.unlist(name).await;
         let Some(location) = closed.location else {
             return Ok(closed.had_duplicates);
         };
@@ -239,11 +249,14 @@ impl<I: Io> Storage<I> {
         renamed.ok()
     }
 
-    /// Deletes the retired directories of deleted topics.
-    pub(crate) async fn delete_retired_of(&self, topics: &[Uuid]) {
+    /// Ends the retirements of topics that are gone. Only those in `deleted` lose their records.
+    pub(crate) async fn end_retirements(&self, deleted: &BTreeSet<Uuid>, unknown: &BTreeSet<Uuid>) {
         for (dir, retired) in self.shared.retired.list() {
-            if topics.contains(&retired.topic_id) {
+            if deleted.contains(&retired.topic_id) {
                 self.delete_retired(&dir).await;
+            } else if unknown.contains(&retired.topic_id) {
+                let stray = self.shared.rename_as_stray(&dir);
+                self.end_retirement(&dir, stray).await;
             }
         }
     }

@@ -63,14 +63,6 @@ fn topic_that_allows_unclean_elections_needs_no_confirmation() {
 }
 
 #[test]
-fn leader_of_a_compacted_topic_need_not_know_the_last_epoch() {
-    let image = image_with(2, Some(("cleanup.policy", "compact")));
-    let verdict = |leader_end| reconciler(&image).verdict(&RETIRED, Some(leader_end));
-    assert_eq!(verdict(end(2, 100)), Verdict::Delete);
-    assert_eq!(verdict(end(2, 99)), Verdict::Keep);
-}
-
-#[test]
 fn directory_id_holds_the_committed_end_and_other_ids_hold_none() {
     for committed in [end(0, 1), end(i32::MAX, i64::MAX)] {
         let id = directory_id(committed).as_u128();
