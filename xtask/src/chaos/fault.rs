@@ -112,6 +112,17 @@ impl Fault {
         }
     }
 
+    /// A SIGKILL of the node with index `node`, which restarts after a second.
+    pub(super) fn kill(node: usize) -> Self {
+        Self {
+            kind: Kind::Kill,
+            node,
+            duration: Duration::from_secs(1),
+            rate: 0,
+            among_nodes: false,
+        }
+    }
+
     /// Injects the fault, waits for its duration, and heals it.
     pub(super) fn inject(&self, nodes: &mut [Node], lan: Option<&Lan>) -> Result<(), Failure> {
         let host = lan.map(|lan| &lan.nodes[self.node]);

@@ -47,7 +47,10 @@ const USAGE: &str = "usage: cargo xtask chaos [--time SECONDS] [--records N] [--
   --rate N         records per second for each of the two producers (5000)
   --seed N         seed of the fault sequence
   --upgrade FILE   start on this executable of an earlier release, or build a released commit;
-                   one node is upgraded before every other fault
+                   one node is upgraded before every other fault, and a node of each version is
+                   killed while the cluster is mixed
+  --rollback       with --upgrade: after the faults, return each node to the release, and then
+                   upgrade it again
 
 usage: cargo xtask chaos --scenario FILE [OPTION...]
   --against kafka       also run the scenario on Apache Kafka
@@ -68,6 +71,8 @@ const TRANSACTIONS: &str = "transactions";
 const DISK_LOST_AT: u32 = 3;
 /// Timeout for the cluster to complete an administrative operation.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the load runs after a node has restarted on another version or after a kill.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// Command-line options.
 struct Options {
@@ -76,6 +81,7 @@ struct Options {
     rate: u64,
     seed: u64,
     upgrade: Option<PathBuf>,
+    rollback: bool,
 }
 
 impl Options {
@@ -86,12 +92,16 @@ impl Options {
             records: 0,
             rate: 5000,
             upgrade: None,
+            rollback: false,
             seed: now.map_or(1, |now| now.as_secs() % 1_000_000),
         };
-        for args in arguments.chunks(2) {
-            let [name, value] = args else {
-                return Err(Failure::Usage(USAGE));
-            };
+        let mut arguments = arguments.iter();
+        while let Some(name) = arguments.next() {
+            if name == "--rollback" {
+                options.rollback = true;
+                continue;
+            }
+            let value = arguments.next().ok_or(Failure::Usage(USAGE))?;
             if name == "--upgrade" {
                 let file = compat::build_release(value)?
                     .map_or_else(|| fs::canonicalize(value), Ok)
@@ -107,6 +117,9 @@ impl Options {
                 "--seed" => options.seed = value,
                 _ => return Err(Failure::Usage(USAGE)),
             }
+        }
+        if options.rollback && options.upgrade.is_none() {
+            return Err(Failure::Usage(USAGE));
         }
         Ok(options)
     }
@@ -219,6 +232,9 @@ fn run_faults(
             return Err(failure);
         }
     }
+    if let Some(release) = options.upgrade.as_deref().filter(|_| options.rollback) {
+        roll_back_and_upgrade(&mut nodes, lan, &bootstrap, release)?;
+    }
     let what = match lan {
         Some(_) => "all nodes lose power",
         None => "all nodes are killed",
@@ -236,17 +252,62 @@ fn run_faults(
     Ok(histories)
 }
 
-/// Restarts the next node of an earlier release on this build.
+/// Restarts the next node of an earlier release on this build. While the cluster is mixed, it then
+/// kills the only node of a version: first the upgraded one, and later the last of the release.
 fn upgrade_next(nodes: &mut [Node], lan: Option<&Lan>) -> Result<(), Failure> {
-    let Some(node) = nodes.iter_mut().rfind(|it| it.release.is_some()) else {
+    let Some(index) = nodes.iter().rposition(|it| it.release.is_some()) else {
         return Ok(());
     };
-    println!("          node {} is upgraded", node.id);
-    node.stop()?;
-    node.release = None;
-    node.start(lan.map(|lan| &lan.nodes[node.id - 1]))?;
-    sleep(Duration::from_secs(2));
+    restart_on(&mut nodes[index], lan, None)?;
+    let (victim, version) = match index {
+        0 => return Ok(()),
+        1 => (0, "the release"),
+        _ => (index, "this build"),
+    };
+    let kill = Fault::kill(victim);
+    println!("          {kill}, on {version}, while the cluster is mixed");
+    kill.inject(nodes, lan)?;
+    sleep(SETTLE_TIME);
     Ok(())
+}
+
+/// Restarts each node on `release`, and then each on this build. The cluster must become healthy
+/// after every restart.
+fn roll_back_and_upgrade(
+    nodes: &mut [Node],
+    lan: Option<&Lan>,
+    bootstrap: &str,
+    release: &Path,
+) -> Result<(), Failure> {
+    wait_for_health(lan, bootstrap)?;
+    for version in [Some(release), None] {
+        for node in &mut *nodes {
+            restart_on(node, lan, version)?;
+            let health = wait_for_health(lan, bootstrap);
+            node.has_exited().map_or(health, Err)?;
+        }
+        sleep(SETTLE_TIME);
+    }
+    Ok(())
+}
+
+/// Stops a node cleanly, and starts it on `release`, or else on this build.
+fn restart_on(node: &mut Node, lan: Option<&Lan>, release: Option<&Path>) -> Result<(), Failure> {
+    let what = release.map_or("upgraded", |_| "rolled back");
+    println!("          node {} is {what}", node.id);
+    node.stop()?;
+    node.release = release.map(Path::to_owned);
+    node.start(lan.map(|lan| &lan.nodes[node.id - 1]))?;
+    sleep(SETTLE_TIME);
+    Ok(())
+}
+
+/// Waits until every node is up and every replica is in the ISR.
+fn wait_for_health(lan: Option<&Lan>, bootstrap: &str) -> Result<(), Failure> {
+    let timeout = format!("{}s", ADMIN_TIMEOUT.as_secs());
+    let args = ["cluster", "-b", bootstrap, "health", "--wait", &timeout];
+    let health = ottla(lan, &args).map(drop);
+    health.map_err(|error| Failure::Found(format!("the cluster is not healthy: {error}")))
 }
 
 /// Runs the `ottla` CLI. Returns its standard output, or its error message.
