@@ -45,7 +45,7 @@ usage: cargo xtask COMMAND
             [--list] [--resume] [--skip STEP] [STEP...]
   bench     Ottla and Apache Kafka side by side
             [--against kafka,klite] [--rows ROW,...] [--pairs N] [--json FILE] [--write] [--list]
-  scale     creation, idle cost, fail-over, restarts and deletion with ever more partitions
+  scale     how costs grow with partitions, connections, groups, producers and stored data
             [--partitions N,...] [--against kafka]
   soak      an hour of mixed load; memory, descriptors, threads and disk use must level off
             [--time SECONDS] [--ottla FILE]

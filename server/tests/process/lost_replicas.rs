@@ -245,7 +245,8 @@ fn replica_that_was_replaced_is_deleted_once_a_leader_confirms_its_records() {
 #[test]
 fn follower_of_an_idle_partition_leaves_the_isr_when_it_stops_fetching() {
     let hosts = Hosts::new();
-    let config = "replica.lag.time.max.ms=2000\nbroker.session.timeout.ms=600000";
+    let config = "replica.lag.time.max.ms=2000\nreplica.fetch.wait.max.ms=5\n\
+                  broker.session.timeout.ms=600000";
     let [_first, _second, third] = hosts.trio(config);
     hosts.ask(1, "partition reassign t:0=1,3");
     hosts.ask(1, "partition elect --all");
@@ -256,8 +257,8 @@ fn follower_of_an_idle_partition_leaves_the_isr_when_it_stops_fetching() {
         let list = json.split("\"isr\":[").nth(1).unwrap_or_default();
         list.split(']').next().unwrap_or_default().to_owned()
     };
-    // The session parks the partition within a few requests.
-    std::thread::sleep(std::time::Duration::from_secs(3));
+    // The session parks the partition within a few requests, which are shorter than this command.
+    hosts.wait_until_healthy(3);
     third.freeze();
     assert!(wait(|| isr() == "1"), "{}", isr());
     third.resume();
