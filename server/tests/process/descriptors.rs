@@ -1,6 +1,6 @@
 //! A broker serves many more partitions than it has file descriptors.
 
-use std::{path::Path, process::Command};
+use std::{net::TcpStream, path::Path, process::Command};
 
 use ottla_client::admin::{Admin, NewTopic};
 use ottla_io::real;
@@ -14,6 +14,7 @@ use ottla_wire::{
 
 use crate::{
     broker::{Process, arguments, binary, free_port, piped},
+    founding::wait,
     raw::Raw,
 };
 
@@ -23,16 +24,16 @@ const PARTITIONS: i32 = 2_000;
 /// A version that uses topic names.
 const PRODUCE: i16 = 3;
 
-fn start(data: &Path, port: u16) -> Process {
+fn start(data: &Path, port: u16, descriptors: u32) -> Process {
     let mut command = Command::new("sh");
-    command.args(["-c", r#"ulimit -n 1024; exec "$0" "$@""#]);
+    command.args(["-c", &format!(r#"ulimit -n {descriptors}; exec "$0" "$@""#)]);
     command.arg(binary()).args(arguments(data, port, &[]));
     piped(&mut command, data);
     Process::of(command.spawn().unwrap(), data, port)
 }
 
 /// Writes a record to all partitions at once. Each must get the `expected` offset.
-fn write_to_all(port: u16, expected: i64) {
+fn write_to_all(raw: &mut Raw, expected: i64) {
     let mut builder = BatchBuilder::new();
     builder.push(1_700_000_000_000, None, Some(b"x")).unwrap();
     let batch = builder.build();
@@ -51,17 +52,13 @@ fn write_to_all(port: u16, expected: i64) {
         }],
         ..Default::default()
     };
-    let response = Raw::connect(port).call(PRODUCE, &request);
+    let response = raw.call(PRODUCE, &request);
     let results = response.responses[0].partition_responses.iter();
     let results = Vec::from_iter(results.map(|it| (it.error_code, it.base_offset)));
     assert_eq!(results, [(0, expected); PARTITIONS as usize]);
 }
 
-#[test]
-fn with_few_descriptors_writes_a_kill_and_a_clean_stop_log_no_error_and_lose_nothing() {
-    let dir = tempfile::tempdir().unwrap();
-    let (data, port) = (dir.path().join("data"), free_port());
-    let broker = start(&data, port);
+fn create_topic(broker: &Process) {
     let (address, mut topic) = (broker.address(), NewTopic::new(TOPIC, PARTITIONS, 1));
     topic
         .configs
@@ -71,13 +68,28 @@ fn with_few_descriptors_writes_a_kill_and_a_clean_stop_log_no_error_and_lose_not
         admin.create_topic(topic).await.unwrap();
     })
     .unwrap();
-    write_to_all(port, 0);
+}
+
+#[test]
+fn with_few_descriptors_writes_a_kill_and_a_clean_stop_log_no_error_and_lose_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, port) = (dir.path().join("data"), free_port());
+    let broker = start(&data, port, 1024);
+    create_topic(&broker);
+    write_to_all(&mut Raw::connect(port), 0);
     broker.kill();
-    let broker = start(&data, port);
-    write_to_all(port, 1);
+    let broker = start(&data, port, 1024);
+    write_to_all(&mut Raw::connect(port), 1);
     assert!(broker.terminate().success());
-    let broker = start(&data, port);
-    write_to_all(port, 2);
+    let broker = start(&data, port, 512);
+    let mut first = Raw::connect(port);
+    write_to_all(&mut first, 2);
+    // Too many clients leave the logs their share.
+    let others = Vec::from_iter((0..240).map(|_| TcpStream::connect(broker.address()).unwrap()));
+    assert!(wait(|| broker.errors().contains("new connections wait")));
+    write_to_all(&mut first, 3);
+    drop(others);
+    write_to_all(&mut Raw::connect(port), 4);
     let errors = broker.errors();
     assert!(
         !errors.contains("ERROR") && !errors.contains("open files"),

@@ -7,7 +7,7 @@ use ottla_core::{
     limits::CONNECTIONS_MAX,
     metadata::{ConfigResource, MetadataDelta, MetadataImage},
 };
-use ottla_io::{Io, Net};
+use ottla_io::Io;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
 use crate::{broker::Broker, metadata::MetadataSettings};
@@ -16,8 +16,7 @@ use crate::{broker::Broker, metadata::MetadataSettings};
 /// are then retired as their connections close.
 pub(super) struct ConnectionQuotas {
     free: Arc<Semaphore>,
-    /// A cap on any configured limit: connections must not use the file descriptors that the logs
-    /// need.
+    /// A cap on any configured limit.
     hard_limit: usize,
     size: Mutex<Size>,
 }
@@ -37,10 +36,7 @@ pub(super) struct ConnectionSlot {
 impl ConnectionQuotas {
     /// Creates quotas that track the dynamic value of `max.connections`.
     pub(super) fn from_broker_config<I: Io>(broker: &Arc<Broker<I>>) -> Arc<Self> {
-        let quotas = Self::new(
-            0,
-            CONNECTIONS_MAX.min(broker.io.net().available_connections()),
-        );
+        let quotas = Self::new(0, CONNECTIONS_MAX);
         let listener_quotas = Arc::clone(&quotas);
         let settings = Arc::new(broker.settings.metadata.clone());
         broker.metadata.cache.add_listener(move |image, delta| {

@@ -6,7 +6,7 @@ use std::{
     collections::BTreeMap,
     future::poll_fn,
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
         Arc, Mutex, OnceLock,
         atomic::{AtomicU64, Ordering},
@@ -338,7 +338,21 @@ impl<I: Io> Shared<I> {
         // Acquire the slot after the accept, so that an idle listener holds none.
         let slot = Arc::clone(&self.quotas).acquire().await;
         let slot = slot.map_err(io::Error::other)?;
+        self.wait_for_descriptor().await;
         Ok((stream, peer, slot))
+    }
+
+    /// Waits until a connection would leave the logs the file descriptors that they need.
+    async fn wait_for_descriptor(&self) {
+        let (io, no_source) = (&self.broker.io, Ipv4Addr::UNSPECIFIED.into());
+        while !self.broker.storage.admits_connection() {
+            if self.warnings.admit(no_source, io.now().monotonic).is_some() {
+                warn!(
+                    "new connections wait, because the others use all spare file descriptors; raise the limit with LimitNOFILE or `ulimit -n`"
+                );
+            }
+            io.sleep(ACCEPT_BACKOFF).await;
+        }
     }
 
     /// Waits until the creation rate allows another connection.
@@ -359,6 +373,7 @@ impl<I: Io> Shared<I> {
     }
 
     fn guard(self: &Arc<Self>, ip: Option<IpAddr>, slot: ConnectionSlot) -> ConnectionGuard<I> {
+        self.broker.storage.on_connection_opened();
         self.broker.metrics.connections.open.inc();
         self.broker.metrics.connections.accepted.inc();
         ConnectionGuard {
@@ -450,6 +465,7 @@ impl<I: Io> Shared<I> {
 
 impl<I: Io> Drop for ConnectionGuard<I> {
     fn drop(&mut self) {
+        self.shared.broker.storage.on_connection_closed();
         self.shared.broker.metrics.connections.open.dec();
         let mut per_ip = lock(&self.shared.per_ip);
         if let Some(ip) = self.ip

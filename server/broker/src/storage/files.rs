@@ -22,6 +22,8 @@ use ottla_core::log::FileName;
 use ottla_io::{Disk, File, Io, OpenMode, disk::is_out_of_files};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use super::{Storage, descriptors::Budget};
+
 /// The number that a partition got when it was opened, and one of its files.
 type Key = (u64, FileName);
 
@@ -39,7 +41,7 @@ pub(super) type Slot<'a> = Option<SemaphorePermit<'a>>;
 /// every write.
 pub(super) struct OpenFiles<I: Io> {
     io: I,
-    max: usize,
+    budget: Budget,
     slots: Semaphore,
     state: Mutex<State<Handle<I>>>,
     removal_lock: RemovalLock,
@@ -51,6 +53,8 @@ struct State<F: File> {
     /// stale.
     clock: VecDeque<(u64, Key)>,
     opened: u64,
+    /// The accepted connections, which take descriptors from the cache.
+    connections: usize,
     /// Counts invalidations. An open that overlaps with one may have returned the old file.
     invalidations: u64,
     /// The segments with unsynced writes, each with the number of its last write.
@@ -67,12 +71,12 @@ struct Opened<F: File> {
 }
 
 impl<I: Io> OpenFiles<I> {
-    /// A cache of at most `max` files, and this many slots.
-    pub(super) fn new(io: I, max: usize, slots: usize) -> Self {
+    pub(super) fn new(io: I, budget: Budget) -> Self {
         let state = State {
             files: BTreeMap::new(),
             clock: VecDeque::new(),
             opened: 0,
+            connections: 0,
             invalidations: 0,
             unsynced: BTreeMap::new(),
             writes: 0,
@@ -80,8 +84,8 @@ impl<I: Io> OpenFiles<I> {
         };
         Self {
             io,
-            max: max.max(1),
-            slots: Semaphore::new(slots.clamp(1, Semaphore::MAX_PERMITS)),
+            budget,
+            slots: Semaphore::new(budget.slots),
             state: Mutex::new(state),
             removal_lock: RemovalLock::default(),
         }
@@ -133,7 +137,7 @@ impl<I: Io> OpenFiles<I> {
         let path = dir.join(name.to_string());
         let file = match self.io.disk().open(&path, mode).await {
             Err(error) if is_out_of_files(&error) => {
-                // Connections have used more than their share of descriptors.
+                // Something outside the budget has used up the reserve.
                 self.state().evict_some();
                 self.io.disk().open(&path, mode).await?
             }
@@ -141,7 +145,8 @@ impl<I: Io> OpenFiles<I> {
         };
         let mut state = self.state();
         if state.invalidations == invalidations {
-            state.insert(key, file.clone(), self.max);
+            let max = self.budget.files(state.connections);
+            state.insert(key, file.clone(), max);
         }
         Ok(file)
     }
@@ -149,8 +154,12 @@ impl<I: Io> OpenFiles<I> {
     /// Keeps a segment open from a write until its next sync. If such segments fill three quarters
     /// of the cache, it is synced now instead.
     pub(super) async fn on_written(&self, partition: u64, name: FileName, file: Handle<I>) {
-        let (key, max) = ((partition, name), self.max - self.max / 4);
-        let is_safe = !matches!(name, FileName::Log(_)) || self.state().keep_open(key, &file, max);
+        let key = (partition, name);
+        let is_safe = !matches!(name, FileName::Log(_)) || {
+            let mut state = self.state();
+            let max = self.budget.files(state.connections);
+            state.keep_open(key, &file, max - max / 4)
+        };
         if !is_safe && let Err(error) = Box::pin(file.sync_data()).await {
             self.state().sync_errors.insert(key, error);
         }
@@ -215,6 +224,28 @@ impl<I: Io> OpenFiles<I> {
 
     fn state(&self) -> MutexGuard<'_, State<Handle<I>>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<I: Io> Storage<I> {
+    /// Whether the budget has a descriptor for one more connection.
+    pub(crate) fn admits_connection(&self) -> bool {
+        let files = &self.shared.files;
+        let state = files.state();
+        files.budget.admits(state.connections, state.unsynced.len())
+    }
+
+    /// Counts an accepted connection, and closes a file for it if necessary.
+    pub(crate) fn on_connection_opened(&self) {
+        let files = &self.shared.files;
+        let mut state = files.state();
+        state.connections += 1;
+        let max = files.budget.files(state.connections);
+        while state.files.len() > max && state.evict_one() {}
+    }
+
+    pub(crate) fn on_connection_closed(&self) {
+        self.shared.files.state().connections -= 1;
     }
 }
 
@@ -305,7 +336,7 @@ mod tests {
         let temporary = tempfile::tempdir().unwrap();
         let dir = temporary.path().to_owned();
         let test = |io| async move {
-            let (files, log) = (OpenFiles::new(io, 4, 1), FileName::Log(0));
+            let (files, log) = (OpenFiles::new(io, Budget::fixed(4)), FileName::Log(0));
             for partition in 0..10 {
                 let file = files.get(partition, &dir, log, OpenMode::Create).await;
                 files.on_written(partition, log, file.unwrap()).await;

@@ -13,6 +13,7 @@
 mod checkpoints;
 mod cleaner;
 mod deleted_dirs;
+mod descriptors;
 mod directory;
 mod displaced;
 mod driver;

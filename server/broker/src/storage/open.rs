@@ -18,11 +18,12 @@ use ottla_core::{
     partition::{PartitionConfig, TopicPartition},
     replica::{CheckpointedState, Replica, Start},
 };
-use ottla_io::{Disk, Io};
+use ottla_io::{Disk, Io, Net};
 
 use super::{
     OpenError, Shared, Storage, StorageSettings,
     checkpoints::{CheckpointFiles, Checkpoints},
+    descriptors::Budget,
     directory::{Directory, DirectoryScan, check_scans},
     effect_executor::LogLocation,
     files::OpenFiles,
@@ -30,7 +31,7 @@ use super::{
     journal::DirectoryJournal,
     moving::{FoundCopy, Moves},
     offline_dirs::OfflineLogDirs,
-    partition_dirs::{self, DirKind},
+    partition_dirs::{self, DirKind, sharing_topic},
     partition_locks::PartitionLocks,
     recovery,
     reserve::{RESERVE, Reserves},
@@ -308,6 +309,8 @@ impl<I: Io> Shared<I> {
                         });
                     }
                     DirKind::Partition(name) => {
+                        let neighbour = found.range(..&name).next_back();
+                        let name = sharing_topic(name, neighbour.map(|(it, _)| &it.topic));
                         let Some(other) = found.insert(name.clone(), index) else {
                             continue;
                         };
@@ -618,12 +621,10 @@ async fn checkpoint_loop<I: Io>(storage: Weak<Shared<I>>, io: I, index: usize) {
     }
 }
 
-/// Half of the process's descriptors go to the cache, and an eighth to its slots.
 fn open_files<I: Io>(io: &I, settings: &StorageSettings) -> OpenFiles<I> {
-    let half = (io.disk().open_files_max() / 2).max(limits::OPEN_FILES_MIN);
-    let (max, slots) = match settings.open_files_max {
-        Some(max) => (max, max / 8),
-        None => (half.min(limits::OPEN_FILES_MAX), half / 8),
-    };
-    OpenFiles::new(io.clone(), max, slots)
+    let of_process = || Budget::new(io.disk().open_files_max(), io.net().available_connections());
+    let budget = settings
+        .open_files_max
+        .map_or_else(of_process, Budget::fixed);
+    OpenFiles::new(io.clone(), budget)
 }

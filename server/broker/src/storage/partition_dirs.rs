@@ -54,6 +54,15 @@ pub(super) fn parse(name: &str) -> DirKind {
     partition(name).map_or(DirKind::Other, DirKind::Partition)
 }
 
+/// `name`, with `topic` as its topic if they are equal. Partitions that share the string take less
+/// memory, and a lookup among them misses no cache line for it.
+pub(super) fn sharing_topic(name: TopicPartition, topic: Option<&Arc<str>>) -> TopicPartition {
+    match topic.filter(|it| **it == name.topic) {
+        Some(topic) => TopicPartition::new(Arc::clone(topic), name.partition),
+        None => name,
+    }
+}
+
 /// The partition of a directory that is being deleted.
 pub(super) fn owner_of_deleted(name: &str) -> Option<TopicPartition> {
     strip_id_suffix(name, DELETE).and_then(partition)
@@ -118,14 +127,22 @@ pub(super) fn future(name: &TopicPartition, id: Uuid) -> Option<String> {
     (parse(&renamed) == DirKind::Future(name.clone())).then_some(renamed)
 }
 
-/// Creates a partition directory with the empty files that mark it as new.
-async fn create_dir<I: Io>(location: &effect_executor::LogLocation<I>) -> io::Result<()> {
-    let disk = location.io.disk();
+/// Creates a partition directory with the empty files that mark it as new, and its topic id.
+async fn create_dir<I: Io>(
+    location: &effect_executor::LogLocation<I>,
+    name: &TopicPartition,
+    topic_id: Uuid,
+) -> io::Result<()> {
+    let (disk, _slot) = (location.io.disk(), location.slot().await);
     disk.create_dir_all(&location.dir).await?;
     if location.journal.is_guarded() {
         super::journal::mark_released(disk, &location.dir).await?;
     }
-    super::fingerprints::create(location).await
+    super::fingerprints::create(location).await?;
+    super::ownership::mark(&location.io, &location.dir, name, topic_id).await?;
+    let metadata = checkpoint::format_partition_metadata(&topic_id.to_string());
+    disk.replace(&location.path(FileName::PartitionMetadata), metadata)
+        .await
 }
 
 impl<I: Io> Shared<I> {
@@ -236,17 +253,14 @@ impl<I: Io> Shared<I> {
             .map_err(failed)?;
         let created: io::Result<Log> = async {
             let disk = self.io.disk();
-            create_dir(&location).await?;
-            super::ownership::mark(&self.io, &location.dir, name, topic_id).await?;
-            let metadata = checkpoint::format_partition_metadata(&topic_id.to_string());
-            disk.replace(&location.path(FileName::PartitionMetadata), metadata)
-                .await?;
+            create_dir(&location, name, topic_id).await?;
             let mut effects = Vec::new();
             let (now, seed) = (self.io.now().wall, self.io.random_u64());
             let log = Log::create(config.log.clone(), 0, now, seed, &mut effects);
             for effect in effects {
                 effect_executor::perform(&location, effect).await?;
             }
+            let _slot = location.slot().await;
             disk.sync_dir(root).await?;
             Ok(log.owned_by(Owner::new(&topic_id.to_string(), name.partition)))
         }
@@ -274,7 +288,9 @@ impl<I: Io> Shared<I> {
         let start = Start::Created(partition);
         let replica = Replica::new(start, config.clone(), CheckpointedState::default());
         let topic = StoredTopicId::Topic(topic_id);
-        let hosted = HostedPartition::new(name.clone(), topic, location, replica, node_id);
+        let own = self.topics().get(&topic_id).cloned();
+        let name = sharing_topic(name.clone(), own.as_ref());
+        let hosted = HostedPartition::new(name, topic, location, replica, node_id);
         let configure = super::configuration_input(config);
         hosted.state().step(&self.io, configure);
         self.install(Arc::clone(&hosted), directory);
@@ -319,6 +335,7 @@ impl<I: Io> Shared<I> {
         let stem = strip_id_suffix(&name, FUTURE).or_else(|| stem_of_stray(&name));
         let to = root.join(renamed(stem.unwrap_or(&name), id, end));
         self.io.disk().rename(dir, &to).await?;
+        let _slot = self.files.slot().await;
         self.io.disk().sync_dir(root).await?;
         Ok(to)
     }

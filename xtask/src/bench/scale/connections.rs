@@ -13,7 +13,7 @@ use super::{
 use crate::bench::protocol::Connection;
 
 /// The file descriptors that a broker needs besides those of the measured connections.
-const OTHER_DESCRIPTORS: usize = 1_000;
+const OTHER_DESCRIPTORS: usize = 2_000;
 
 pub(super) fn measure(node: &mut Node, count: usize, figures: &mut Figures) -> Outcome {
     ensure_descriptors(count)?;
