@@ -248,8 +248,9 @@ fn follower_of_an_idle_partition_leaves_the_isr_when_it_stops_fetching() {
     let config = "replica.lag.time.max.ms=2000\nreplica.fetch.wait.max.ms=5\n\
                   broker.session.timeout.ms=600000";
     let [_first, _second, third] = hosts.trio(config);
+    // Broker 1 becomes the leader.
+    hosts.ask(1, "partition reassign t:0=1");
     hosts.ask(1, "partition reassign t:0=1,3");
-    hosts.ask(1, "partition elect --all");
     hosts.output("produce t", "one\n");
     let isr = || {
         let json = hosts.output("topic describe t --json", "");
