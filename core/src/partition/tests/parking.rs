@@ -100,7 +100,6 @@ fn any_change_that_concerns_the_follower_ends_its_parking() {
         },
         Input::Detach { epoch: 0 },
         Input::SyncFailed,
-        Input::Close { from: Ticket(1) },
         fetched(),
     ];
     for (at, input) in changes.into_iter().enumerate() {
@@ -110,6 +109,11 @@ fn any_change_that_concerns_the_follower_ends_its_parking() {
     }
     let mut world = parked();
     world.append(Acks::Leader);
+    assert!(!world.partition.stays_parked(&ENTRY));
+    let mut world = parked();
+    let from = world.ticket();
+    world.step(Input::Close { from });
+    world.run_until_idle();
     assert!(!world.partition.stays_parked(&ENTRY));
 }
 
