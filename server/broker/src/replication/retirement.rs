@@ -49,11 +49,17 @@ pub(super) async fn run<I: Io>(shared: Weak<Shared<I>>) {
         join_all(asked).await;
         let (io, retired) = (shared.io.clone(), Arc::clone(shared.storage.retired()));
         drop(shared);
-        let added = match retired.list().is_empty() {
-            true => Some(retired.added.notified().await),
-            false => io.timeout(backoff, retired.added.notified()).await,
+        let added = retired.added.notified();
+        let is_added = if retired.list().is_empty() {
+            added.await;
+            true
+        } else {
+            io.timeout(backoff, added).await.is_some()
         };
-        backoff = added.map_or((backoff * 2).min(BACKOFF_MAX), |()| REPLICA_RETRY_MIN);
+        backoff = match is_added {
+            true => REPLICA_RETRY_MIN,
+            false => (backoff * 2).min(BACKOFF_MAX),
+        };
     }
 }
 
