@@ -298,7 +298,7 @@ pub(super) async fn high_watermark_loop<I: Io>(storage: Weak<Shared<I>>, io: I, 
         let Some(shared) = storage.upgrade() else {
             return;
         };
-        let generation = Some(shared.outbox.high_watermarks.read());
+        let generation = Some(shared.high_watermarks.read());
         if generation == scanned {
             continue;
         }

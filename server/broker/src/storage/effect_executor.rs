@@ -31,7 +31,7 @@ use super::{
     files::{OpenFiles, Slot},
     fingerprints,
     journal::DirectoryJournal,
-    outbox::ReplicaOutbox,
+    outbox::{Generation, ReplicaOutbox},
     reserve::Reserves,
     tail::ActiveSegment,
 };
@@ -59,6 +59,8 @@ pub(super) struct LogLocation<I: Io> {
     pub(super) anchor_advanced: Arc<Notify>,
     /// Where the partition signals pending requests to other nodes.
     pub(super) outbox: Arc<ReplicaOutbox>,
+    /// Marked when a topic's high watermark changes.
+    pub(super) high_watermarks: Arc<Generation>,
     pub(super) verifications: super::Verifications,
     /// The disk space reserved for metadata.
     pub(super) reserves: Arc<Reserves>,
@@ -86,6 +88,7 @@ impl<I: Io> Clone for LogLocation<I> {
             delete_delay: Arc::clone(&self.delete_delay),
             anchor_advanced: Arc::clone(&self.anchor_advanced),
             outbox: Arc::clone(&self.outbox),
+            high_watermarks: Arc::clone(&self.high_watermarks),
             verifications: self.verifications.clone(),
             reserves: Arc::clone(&self.reserves),
             journal: Arc::clone(&self.journal),

@@ -26,7 +26,7 @@ use super::{
     effect_executor::LogLocation,
     log_location::PauseRequest,
     meters::{Meter, PendingProduce, TopicTraffic},
-    outbox::ReplicaOutbox,
+    outbox::{Generation, ReplicaOutbox},
     parking::Watchers,
     partition_dirs::METADATA_TOPIC,
 };
@@ -75,6 +75,7 @@ pub(super) struct ReplicaState {
     pub(super) watchers: Watchers,
     /// The high watermark after the last step, unless this is the metadata log.
     high_watermark: Option<i64>,
+    high_watermarks: Arc<Generation>,
 }
 
 /// This replica's role in a leader epoch.
@@ -181,6 +182,7 @@ impl<I: Io> HostedPartition<I> {
             meter: Meter::default(),
             watchers: Watchers::default(),
             high_watermark: (!location.is_metadata).then_some(0),
+            high_watermarks: Arc::clone(&location.high_watermarks),
         };
         Self {
             name,
@@ -347,7 +349,7 @@ impl ReplicaState {
         {
             let current = partition.replication().high_watermark();
             if std::mem::replace(known, current) != current {
-                self.outbox.high_watermarks.mark();
+                self.high_watermarks.mark();
             }
         }
         while !self.watchers.is_empty()

@@ -168,6 +168,7 @@ struct Shared<I: Io> {
     /// Numbers partitions in the order in which they were opened.
     next_number: AtomicU64,
     outbox: Arc<ReplicaOutbox>,
+    high_watermarks: Arc<outbox::Generation>,
     verifications: Verifications,
     me: Weak<Self>,
     /// Set at shutdown, so that the final checkpoints are not overwritten.
@@ -592,6 +593,7 @@ impl<I: Io> Shared<I> {
             delete_delay: Arc::new(AtomicU64::new(as_millis(self.settings.delete_delay))),
             anchor_advanced: Arc::clone(&directory.anchor_advanced),
             outbox: Arc::clone(&self.outbox),
+            high_watermarks: Arc::clone(&self.high_watermarks),
             verifications: self.verifications.clone(),
             reserves: Arc::clone(&self.reserves),
             journal: Arc::clone(&directory.journal),

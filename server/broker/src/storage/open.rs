@@ -80,6 +80,7 @@ impl<I: Io> Storage<I> {
             offline,
             missing: Default::default(),
             retired: Arc::default(),
+            high_watermarks: Arc::default(),
             reserves,
             files,
             partitions: Default::default(),

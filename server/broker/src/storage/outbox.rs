@@ -23,8 +23,6 @@ pub struct ReplicaOutbox {
     pub copying: DirtyPartitions,
     /// Partitions whose directory assignment or fault may need reporting to the controller.
     pub placing: DirtyPartitions,
-    /// Tells the checkpoint task whether any topic's high watermark has changed.
-    pub(super) high_watermarks: Generation,
 }
 
 /// A number that differs between two reads if anything was marked between them.
