@@ -72,7 +72,7 @@ const DISK_LOST_AT: u32 = 3;
 /// Timeout for the cluster to complete an administrative operation.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the load runs after a node has restarted on another version or after a kill.
-const SETTLE_TIME: Duration = Duration::from_secs(2);
+const START_PAUSE: Duration = Duration::from_secs(2);
 
 /// Command-line options.
 struct Options {
@@ -267,7 +267,7 @@ fn upgrade_next(nodes: &mut [Node], lan: Option<&Lan>) -> Result<(), Failure> {
     let kill = Fault::kill(victim);
     println!("          {kill}, on {version}, while the cluster is mixed");
     kill.inject(nodes, lan)?;
-    sleep(SETTLE_TIME);
+    sleep(START_PAUSE);
     Ok(())
 }
 
@@ -286,7 +286,7 @@ fn roll_back_and_upgrade(
             let health = wait_for_health(lan, bootstrap);
             node.has_exited().map_or(health, Err)?;
         }
-        sleep(SETTLE_TIME);
+        sleep(START_PAUSE);
     }
     Ok(())
 }
@@ -298,7 +298,7 @@ fn restart_on(node: &mut Node, lan: Option<&Lan>, release: Option<&Path>) -> Res
     node.stop()?;
     node.release = release.map(Path::to_owned);
     node.start(lan.map(|lan| &lan.nodes[node.id - 1]))?;
-    sleep(SETTLE_TIME);
+    sleep(START_PAUSE);
     Ok(())
 }
 

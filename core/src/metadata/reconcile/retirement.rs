@@ -85,7 +85,7 @@ impl Reconciler<'_> {
             return Verdict::Delete;
         }
         // A leader that copied a compacted log does not know the epochs that were compacted away.
-        // It cannot be told from one with a diverging tail, so the replica is kept.
+        // Its response is the same as for a diverging tail, so the replica is kept.
         let covers = |end: EpochEnd| {
             end.end_offset >= own.end_offset && end.leader_epoch == own.leader_epoch
         };
