@@ -254,7 +254,8 @@ pub fn parse_meta_properties(bytes: &[u8]) -> Result<MetaProperties, ParseError>
     let mut found = BTreeMap::new();
     for (at, line) in text.lines().enumerate() {
         let line = line.trim();
-        if line.is_empty() || line.starts_with(['#', '!']) || line == JOURNAL_GUARD_LINE {
+        let is_guard = [JOURNAL_GUARD_LINE, TIERED_GUARD_LINE].contains(&line);
+        if line.is_empty() || line.starts_with(['#', '!']) || is_guard {
             continue;
         }
         let Some((key, value)) = line.split_once(['=', ':']) else {
@@ -293,6 +294,22 @@ pub fn parse_meta_properties(bytes: &[u8]) -> Result<MetaProperties, ParseError>
 /// reject it, because it has no `=`. Kafka's tools read the file of a running node, and accept it.
 #[doc(hidden)]
 pub const JOURNAL_GUARD_LINE: &str = "warning ottla-journal-needed (run ottla storage recover)";
+
+/// A line of `meta.properties` on a node that has had tiered storage. Earlier releases reject it,
+/// like [`JOURNAL_GUARD_LINE`]. One without tiered storage would serve only the local records.
+const TIERED_GUARD_LINE: &str =
+    "warning ottla-tiered-storage (a release without it would skip the remote records)";
+
+/// These contents of `meta.properties` with the line for tiered storage, unless they have it. The
+/// line goes first, because the journal's is removed by a truncation.
+#[doc(hidden)]
+#[must_use]
+pub fn with_tiered_guard(properties: &[u8]) -> Option<Bytes> {
+    let line = TIERED_GUARD_LINE.as_bytes();
+    let mut lines = properties.split(|byte| *byte == b'\n');
+    let has_line = lines.any(|it| it.trim_ascii() == line);
+    (!has_line).then(|| [line, b"\n", properties].concat().into())
+}
 
 /// Writes a `meta.properties`.
 #[must_use]

@@ -361,6 +361,9 @@ async fn open_storage<I: Io>(
     }
     let storage = Storage::open(io.clone(), settings.storage.clone()).await;
     let storage = storage.map_err(|error| explain(error, &settings.metadata))?;
+    if settings.tiered.is_some() {
+        storage.guard_tiered_logs().await;
+    }
     // The node must start on a full disk, to free space.
     if let Err(error) = restored::record_device(io, settings).await {
         tracing::warn!(%error, "cannot record the device of the metadata log");

@@ -282,6 +282,31 @@ fn with_folder(test: impl AsyncFnOnce(RealIo, &Path)) {
     real::run(|io| test(io, dir.path())).unwrap();
 }
 
+/// Releases 1f233dd and cb0bf6a7 reject a line that is neither a comment nor a key with a value.
+#[test]
+fn log_directory_with_tiered_storage_keeps_one_line_that_earlier_releases_reject() {
+    with_folder(async |io, dir| {
+        let rejected = || {
+            let text = fs::read_to_string(dir.join("data/meta.properties")).unwrap();
+            let lines = text.lines().filter(|it| !it.starts_with('#'));
+            Vec::from_iter(
+                lines
+                    .filter(|it| !it.contains(['=', ':']))
+                    .map(String::from),
+            )
+        };
+        Node::start(&io, dir, &[]).await.unwrap().stop().await;
+        assert!(rejected().is_empty());
+        Node::with_tiered_topic(&io, dir).await.stop().await;
+        let node = Node::start(&io, dir, &[ENABLED]).await.unwrap();
+        node.stop().await;
+        assert!(Node::start(&io, dir, &[]).await.is_err());
+        let line =
+            "warning ottla-tiered-storage (a release without it would skip the remote records)";
+        assert_eq!(rejected(), [line]);
+    });
+}
+
 #[test]
 fn every_offset_and_timestamp_is_found_across_both_tiers_and_after_a_restart() {
     with_folder(async |io, dir| {

@@ -19,11 +19,14 @@ use std::{
 
 use ottla_core::{
     limits::{REMOTE_CACHE_BYTES, REMOTE_CHUNK_BYTES, REMOTE_DELETE_DELAY, REMOTE_REQUEST_TIMEOUT},
-    log::remote::{RemoteCache, RemoteSettings},
+    log::{
+        checkpoint,
+        remote::{RemoteCache, RemoteSettings},
+    },
     replication::Throttle,
 };
 use ottla_io::{
-    Io, lock,
+    Disk, Io, lock,
     objects::{Location, ObjectStore},
 };
 use tokio::sync::{Notify, watch};
@@ -34,7 +37,7 @@ pub(crate) use self::{
     store::{Operation, Store},
     tasks::{Cluster, PartitionTasks},
 };
-use super::{PartitionHandle, Storage};
+use super::{META_PROPERTIES, PartitionHandle, Storage};
 
 /// The static settings of tiered storage.
 #[derive(Clone, Debug)]
@@ -129,6 +132,25 @@ impl<I: Io> Remote<I> {
 }
 
 impl<I: Io> Storage<I> {
+    /// Keeps earlier releases out of the log directories; see [`checkpoint::with_tiered_guard`].
+    /// Call this before the first append, because the journal changes the same file.
+    pub(crate) async fn guard_tiered_logs(&self) {
+        let disk = self.shared.io.disk();
+        for directory in &self.shared.directories {
+            let path = directory.path.join(META_PROPERTIES);
+            let guarded = async {
+                match checkpoint::with_tiered_guard(&disk.read(&path).await?) {
+                    Some(contents) => disk.replace(&path, contents).await,
+                    None => Ok(()),
+                }
+            };
+            // The node must start on a full disk, to free space.
+            if let Err(error) = guarded.await {
+                tracing::warn!(path = %path.display(), %error, "failed to record that the log directory uses tiered storage; the next start will try again");
+            }
+        }
+    }
+
     /// Opens the object store, without contacting it.
     pub(crate) fn open_remote(
         &self,
