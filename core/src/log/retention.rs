@@ -190,7 +190,8 @@ impl Log {
         out.extend(roll::sync_segment(self.active()));
         // An empty snapshot would hide that the log still has to get its producer state.
         let is_unknown = self.lacks_producer_state() && self.producers.iter().len() == 0;
-        if !self.snapshots.contains(&self.log_end) && !is_unknown {
+        // As in Kafka, offset 0 gets none: no producer precedes it.
+        if !self.snapshots.contains(&self.log_end) && !is_unknown && self.log_end > 0 {
             self.sync_txn_index_entry(out);
             self.push_snapshot(self.log_end, out);
         }
@@ -199,6 +200,11 @@ impl Log {
             false => self.push_active_summary(out),
         }
         out.push(Effect::SyncDir);
+    }
+
+    /// Whether the log was created by this process, or opened after a clean shutdown.
+    pub(crate) fn was_opened_clean(&self) -> bool {
+        self.unclean_segment.is_none()
     }
 
     fn is_too_old(

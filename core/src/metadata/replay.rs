@@ -306,7 +306,7 @@ impl MetadataImage {
             .partitions
             .insert(record.partition_id);
         let partition = PartitionImage::from_record(record);
-        let before = topic.partitions.insert(record.partition_id, partition);
+        let before = topic.insert_partition(record.partition_id, partition);
         Ok(Undo::step(UndoStep::Partitions(
             id,
             Vec::from([(record.partition_id, before)]),

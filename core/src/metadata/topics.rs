@@ -27,6 +27,21 @@ impl TopicImage {
         self.partitions.get(&index)
     }
 
+    /// Adds or replaces a partition. Keys in ascending order leave the map's nodes half empty, so
+    /// a large one is packed each time it has grown by up to an eighth.
+    pub(super) fn insert_partition(
+        &mut self,
+        index: i32,
+        partition: PartitionImage,
+    ) -> Option<PartitionImage> {
+        let before = self.partitions.insert(index, partition);
+        let len = self.partitions.len();
+        if before.is_none() && len >= 64 && len.is_multiple_of(1 << (len.ilog2() - 3)) {
+            self.partitions = BTreeMap::from_iter(core::mem::take(&mut self.partitions));
+        }
+        before
+    }
+
     /// The number of partitions.
     #[must_use]
     pub fn partition_count(&self) -> i32 {

@@ -220,7 +220,7 @@ impl Partition {
     }
 
     /// Advances a close as effects complete: drain in-flight effects, write the log's final state,
-    /// then reply.
+    /// then reply. A log that has not changed since its last clean close needs no disk access.
     pub(super) fn finish_closing(&mut self, out: &mut Vec<Output>) {
         let Condition::Closing { ticket, is_final } = self.condition else {
             return;
@@ -228,12 +228,19 @@ impl Partition {
         if self.waiters.has_parked() || !self.durability.is_idle() {
             return;
         }
-        if is_final {
+        if !is_final {
+            self.log.close(&mut self.effects);
+        }
+        let is_sync = |it: &Effect| matches!(it, Effect::Sync(_) | Effect::SyncDir);
+        let is_unchanged = self.log.was_opened_clean()
+            && self.durability.is_untouched()
+            && self.effects.iter().all(is_sync);
+        if is_final || is_unchanged {
+            self.effects.clear();
             self.condition = Condition::Closed;
             self.fail_pending(AppendError::Closed, QueryError::Offline, out);
             return out.push(Answer::Closed { clean: true }.to(ticket));
         }
-        self.log.close(&mut self.effects);
         self.effects.push(Effect::Sync(self.log.active_file()));
         self.effects.push(Effect::SyncDir);
         self.push_effects(out);

@@ -1,5 +1,7 @@
 //! Per-partition configuration.
 
+use alloc::{collections::VecDeque, sync::Arc};
+
 use ottla_wire::records::Compression;
 
 use super::LossConsent;
@@ -114,5 +116,50 @@ impl From<LogConfig> for PartitionConfig {
             log,
             ..Self::default()
         }
+    }
+}
+
+/// The configurations that a broker's partitions got last. Most partitions of a topic have the
+/// same, and can share one copy.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct ConfigPool(VecDeque<Arc<PartitionConfig>>);
+
+impl ConfigPool {
+    /// Partitions of a topic differ in their leader epochs, of which there are usually few.
+    const CAPACITY: usize = 32;
+
+    /// Replaces `config` with an equal one from the pool, or else adds it.
+    pub(crate) fn share(&mut self, config: &mut Arc<PartitionConfig>) {
+        match self.0.iter().find(|it| **it == *config) {
+            Some(known) => *config = Arc::clone(known),
+            None => {
+                self.0.truncate(Self::CAPACITY - 1);
+                self.0.push_front(Arc::clone(config));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pool_shares_only_equal_configurations_and_is_bounded() {
+        let mut pool = ConfigPool::default();
+        let mut shared = |epoch| {
+            let mut config = Arc::new(PartitionConfig {
+                leader_epoch: Some(epoch),
+                ..Default::default()
+            });
+            pool.share(&mut config);
+            assert_eq!(config.leader_epoch, Some(epoch));
+            config
+        };
+        let first = shared(0);
+        assert!(!Arc::ptr_eq(&first, &shared(1)) && Arc::ptr_eq(&first, &shared(0)));
+        (2..100).for_each(|epoch| drop(shared(epoch)));
+        assert_eq!(Arc::strong_count(&first), 1);
     }
 }

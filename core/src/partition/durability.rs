@@ -92,6 +92,11 @@ impl Durability {
         self.changes.pushed == self.changes.completed && self.syncs.pushed == self.syncs.completed
     }
 
+    /// Whether no effect was pushed since the log was opened.
+    pub(super) fn is_untouched(&self) -> bool {
+        self.next_id() == 1
+    }
+
     fn next_id(&self) -> u64 {
         self.changes.pushed.0.max(self.syncs.pushed.0) + 1
     }

@@ -106,7 +106,7 @@ impl Partition {
             !replication.lags(now.monotonic, id) && replication.has_caught_up(id, log_start)
         };
         let joining: Vec<i32> = replicas
-            .filter(|replica| !replica.counts && joins(replica.id))
+            .filter(|replica| !replica.counts && replica.is_eligible() && joins(replica.id))
             .map(|replica| replica.id)
             .collect();
         if lagging.is_empty() && joining.is_empty() {

@@ -42,13 +42,13 @@ mod types;
 mod verification;
 mod waiters;
 
-use alloc::{boxed::Box, vec::Vec};
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 
 use cleaning::PendingSwap;
 pub use cleaning::{CleanerInput, SwapOutcome};
-pub use config::{FlushPolicy, PartitionConfig, TopicCompression};
+pub use config::{ConfigPool, FlushPolicy, PartitionConfig, TopicCompression};
 pub use deleted_prefix::FetchingReplica;
 pub use follower::{Found, LeaderLog, ReplicaFetch};
 use isr::Isr;
@@ -210,6 +210,14 @@ pub enum Input {
         /// When its session last repeated the parked fetch.
         last_fetch: Instant,
     },
+    /// The metadata shows whether a follower's broker is unfenced and not shutting down. The
+    /// controller admits no other to the ISR, so the leader proposes no other.
+    FollowerEligibility {
+        /// The follower's node id.
+        replica: i32,
+        /// Whether it may join the ISR.
+        is_eligible: bool,
+    },
 }
 
 /// An action for the driver to execute.
@@ -308,7 +316,7 @@ enum Condition {
 pub struct Partition {
     log: Log,
     replication: Replication,
-    config: PartitionConfig,
+    config: Arc<PartitionConfig>,
     me: i32,
     condition: Condition,
     durability: durability::Durability,
@@ -360,7 +368,7 @@ impl Partition {
             remote: Default::default(),
             effects: Vec::new(),
             log,
-            config,
+            config: Arc::new(config),
         };
         partition.log.on_high_watermark(high_watermark);
         partition
@@ -458,6 +466,10 @@ impl Partition {
                 replica,
                 last_fetch,
             } => self.replication.resume(replica, last_fetch),
+            Input::FollowerEligibility {
+                replica,
+                is_eligible,
+            } => self.replication.set_eligible(replica, is_eligible),
             Input::IsrAnswered { to, answer } => self.on_alter_isr_response(now, &to, answer, out),
             Input::DeleteRecords { from, before } => self.delete_records(from, before, out),
             Input::Transaction(input) => self.on_transaction_input(now, *input, out),
@@ -604,7 +616,7 @@ impl Partition {
         let due = now.monotonic.after(config.retention_check_interval);
         self.retention_due = Some(self.retention_due.map_or(due, |known| known.min(due)));
         let awaited_producer_state = self.awaits_producer_state();
-        let previous = core::mem::replace(&mut self.config, config).remote;
+        let previous = core::mem::replace(&mut self.config, Arc::new(config)).remote;
         self.maybe_accept_loss(out);
         self.configure_remote(previous);
         self.enforce_min_isr(out);

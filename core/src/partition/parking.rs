@@ -17,7 +17,7 @@
 
 use core::time::Duration;
 
-use super::{FetchQuery, FetchingReplica, Partition};
+use super::{ConfigPool, FetchQuery, FetchingReplica, Partition};
 use crate::replication::{Policy, Replica};
 
 /// An entry of a follower's fetch session, and the offsets that the session last returned for it.
@@ -51,6 +51,10 @@ impl Partition {
     #[must_use]
     pub fn stays_parked(&self, entry: &SessionEntry) -> bool {
         self.idle_follower(entry).is_some_and(Replica::is_parked)
+    }
+
+    pub(crate) fn share_config(&mut self, pool: &mut ConfigPool) {
+        pool.share(&mut self.config);
     }
 
     pub(crate) fn free_buffers(&mut self) {

@@ -9,7 +9,7 @@ use crate::{
 input_kinds!(Input {
     Append Produce Changed ChangeFailed Synced SyncFailed Await Cancel Lead Follow Detach
     LeaderAnswered Configure ReplicaFetched IsrAnswered DeleteRecords Timer Close Cleaner Transaction
-    Remote FollowerParked FollowerResumed
+    Remote FollowerParked FollowerResumed FollowerEligibility
 });
 
 pub(crate) static MACHINE: Machine = Machine {

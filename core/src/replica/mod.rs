@@ -19,11 +19,11 @@ mod role;
 mod tests;
 mod types;
 
-use alloc::{boxed::Box, vec::Vec};
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
 
 use disk_health::DiskHealth;
 use role::Role;
-pub use types::{Action, CheckpointedState, Fault, Input, OpenFailure, Output, Start};
+pub use types::{Action, CheckpointedState, Fault, Input, OpenFailure, Output, Reassigned, Start};
 
 use crate::{
     limits::{PARTITION_REOPEN_DELAY_MAX, PARTITION_REOPEN_DELAY_MIN},
@@ -62,7 +62,7 @@ pub struct Replica {
     /// While the log is being reopened, this is the offline partition, which rejects requests.
     partition: Option<Partition>,
     /// The configuration and the role are applied again after each reopen.
-    config: PartitionConfig,
+    config: Arc<PartitionConfig>,
     role: Option<Role>,
     /// Whether `config` is the topic's. Until the metadata is loaded it is the broker's default.
     is_configured: bool,
@@ -158,7 +158,7 @@ impl Replica {
         Self {
             state,
             partition,
-            config,
+            config: Arc::new(config),
             role: None,
             is_configured: false,
             fenced_epoch: None,
@@ -262,7 +262,7 @@ impl Replica {
                     cut_to,
                     ..self.log_state()
                 },
-                config: Box::new(self.config.clone()),
+                config: Box::new(self.config().clone()),
             },
             State::Open { is_pause_requested } if is_pause_requested && is_idle => Action::Pause,
             State::Open { .. } | State::Failed => Action::Run,
@@ -307,22 +307,36 @@ impl Replica {
         log_state
     }
 
-    /// The end of the committed records and the epoch of the last one, if the log is open and has
-    /// any. A removal that was interrupted has left no checkpoint, so then all records count.
+    /// What becomes of this replica if it is reassigned now. A removal that was interrupted has
+    /// left no checkpoint, so then all records count as committed.
     #[doc(hidden)]
     #[must_use]
-    pub fn committed_end(&self) -> Option<partition::EpochEnd> {
-        let partition = self.partition()?;
+    pub fn if_reassigned(&self) -> Reassigned {
+        let Some(partition) = self.partition() else {
+            return Reassigned::Keep;
+        };
         let offsets = partition.offsets();
         let end_offset = match offsets.high_watermark {
             known if known > offsets.log_start || self.is_configured => known,
             _ => offsets.log_end,
         };
         let leader_epoch = partition.epoch_for(end_offset - 1);
-        (end_offset > offsets.log_start && leader_epoch >= 0).then_some(partition::EpochEnd {
-            leader_epoch,
-            end_offset,
-        })
+        match end_offset > offsets.log_start && leader_epoch >= 0 {
+            true => Reassigned::Retire(partition::EpochEnd {
+                leader_epoch,
+                end_offset,
+            }),
+            false => Reassigned::Delete,
+        }
+    }
+
+    /// Shares the memory of the configuration with other replicas that have the same.
+    #[doc(hidden)]
+    pub fn share_config(&mut self, pool: &mut partition::ConfigPool) {
+        pool.share(&mut self.config);
+        if let Some(partition) = &mut self.partition {
+            partition.share_config(pool);
+        }
     }
 
     /// Frees the buffers of a replica that is idle.
@@ -461,7 +475,7 @@ impl Replica {
             | partition::Input::Follow { .. }
             | partition::Input::Detach { .. } => self.on_role_input(now, input, out),
             partition::Input::Configure(ref config) => {
-                self.config = PartitionConfig::clone(config);
+                self.config = Arc::new(PartitionConfig::clone(config));
                 self.is_configured = true;
                 let had_lost_records = self.has_lost_records();
                 self.step_partition(now, input, out);
@@ -570,7 +584,7 @@ impl Replica {
             out(Output::FaultChanged);
         }
         if self.is_configured {
-            let config = Box::new(self.config.clone());
+            let config = Box::new(self.config().clone());
             self.step_partition(now, partition::Input::Configure(config), out);
         }
         self.apply_role(now, out);

@@ -169,3 +169,15 @@ impl CheckpointedState {
         }
     }
 }
+
+/// What becomes of the directory of a replica that was reassigned to other brokers.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reassigned {
+    /// It has no committed record.
+    Delete,
+    /// Its leader must first confirm the committed records, which end here.
+    Retire(crate::partition::EpochEnd),
+    /// Its log is not open, so no leader can confirm its records.
+    Keep,
+}

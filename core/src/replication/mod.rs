@@ -72,6 +72,8 @@ pub struct Replica {
     copy_offset: Option<i64>,
     /// Whether it counts as caught up without fetching; see [`crate::partition::parking`].
     is_parked: bool,
+    /// Whether its broker was active at its last fetch.
+    is_eligible: bool,
 }
 
 impl Replica {
@@ -88,11 +90,18 @@ impl Replica {
             fetch_sent_after: Instant::default(),
             copy_offset: None,
             is_parked: false,
+            is_eligible: true,
         }
     }
 
     pub(crate) fn is_parked(&self) -> bool {
         self.is_parked
+    }
+
+    /// Whether the controller would admit it to the ISR, as far as the leader knows.
+    #[must_use]
+    pub fn is_eligible(&self) -> bool {
+        self.is_eligible
     }
 }
 
@@ -357,6 +366,12 @@ impl Replication {
                 replica.durable_end = None;
             }
             (replica.log_start, replica.broker_epoch) = (log_start, broker_epoch);
+        }
+    }
+
+    pub(crate) fn set_eligible(&mut self, replica: i32, is_eligible: bool) {
+        if let Some(replica) = self.replicas.iter_mut().find(|r| r.id == replica) {
+            replica.is_eligible = is_eligible;
         }
     }
 

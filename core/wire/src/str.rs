@@ -105,8 +105,9 @@ impl From<Str> for Bytes {
 // Comparison and hashing match `str`, so a map keyed by `Str` supports lookups by `&str`. UTF-8
 // strings sort in byte order.
 impl PartialEq for Str {
+    #[inline]
     fn eq(&self, other: &Self) -> bool {
-        self.0 == other.0
+        self.0.len() == other.0.len() && self.cmp(other).is_eq()
     }
 }
 
@@ -125,14 +126,21 @@ impl PartialEq<&str> for Str {
 }
 
 impl PartialOrd for Str {
+    #[inline]
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
 impl Ord for Str {
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        self.0.cmp(&other.0)
+        // An empty string points to no mapped memory. With AVX-512, `memcmp` still issues a masked
+        // load there, which is slow. Keys with a topic id have an empty name.
+        match self.0.is_empty() || other.0.is_empty() {
+            true => self.0.len().cmp(&other.0.len()),
+            false => self.0.cmp(&other.0),
+        }
     }
 }
 
@@ -157,6 +165,15 @@ impl fmt::Debug for Str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn order_and_equality_are_those_of_str() {
+        let texts = ["", "a", "ab", "b"];
+        for (one, other) in texts.iter().flat_map(|one| texts.map(|it| (*one, it))) {
+            assert_eq!(Str::from(one).cmp(&Str::from(other)), one.cmp(other));
+            assert_eq!(Str::from(one).eq(&Str::from(other)), one == other);
+        }
+    }
     use alloc::collections::BTreeMap;
     use alloc::format;
 

@@ -99,6 +99,10 @@ impl RealIo {
 /// level of nesting.
 pub(crate) const STACK_BYTES: usize = if cfg!(debug_assertions) { 16 } else { 2 } << 20;
 
+/// When an idle blocking thread ends. Idle threads get work in turn, so a trickle of calls keeps
+/// as many alive as there are calls in this time, each with its stack and allocator cache.
+const THREAD_IDLE_MAX: Duration = Duration::from_millis(100);
+
 /// How long an exiting program waits for its threads. A thread may be stuck in a system call.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -118,6 +122,7 @@ where
         .thread_name("ottla")
         .thread_stack_size(STACK_BYTES)
         .max_blocking_threads(BLOCKING_THREADS_MAX)
+        .thread_keep_alive(THREAD_IDLE_MAX)
         .build()?;
     let io = RealIo::new(runtime.handle().clone());
     let output = {

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use ottla::quorum::METADATA_PARTITION_DIR;
 use ottla_client::Topic;
+use ottla_core::metadata::reconcile::retirement;
 
 use super::harness::Harness;
 use crate::{server::Server, workload::consumer};
@@ -59,7 +60,8 @@ impl Harness {
                 &dirs,
                 &expected_dirs(topics, id),
                 may_have_strays(server, id),
-            )?;
+            );
+            let orphan = orphan.or_else(|| find_unconfirmed(&dirs, topics))?;
             Some(format!(
                 "{} still has the directory {orphan}",
                 server.node().name()
@@ -104,6 +106,23 @@ fn find_orphan<'a>(
     })
 }
 
+/// The first directory of a reassigned replica that still awaits the confirmation of its leader,
+/// although the partition has one.
+fn find_unconfirmed<'a>(dirs: &'a [String], topics: &[Topic]) -> Option<&'a String> {
+    let has_leader = |name: &str| {
+        let (topic, index) = name.rsplit_once('-')?;
+        let topic = topics.iter().find(|it| it.name == topic)?;
+        let index: i32 = index.parse().ok()?;
+        topic.partitions.iter().find(|it| it.index == index)?.leader
+    };
+    let awaits_leader = |dir: &str| {
+        let (name, id) = dir.strip_suffix(STRAY)?.rsplit_once('.')?;
+        retirement::committed_end(u128::from_str_radix(id, 16).ok()?)?;
+        has_leader(name)
+    };
+    dirs.iter().find(|dir| awaits_leader(dir).is_some())
+}
+
 #[cfg(test)]
 mod tests {
     use ottla_client::{Partition, Uuid};
@@ -120,13 +139,18 @@ mod tests {
             isr: vec![],
             offline: vec![],
         };
-        let topic = Topic {
+        let mut topics = [Topic {
             name: "t".into(),
             id: Uuid::ZERO,
             is_internal: false,
             partitions: vec![partition(0, vec![1, 2]), partition(1, vec![2, 3])],
-        };
-        let expected = expected_dirs(&[topic], 1);
+        }];
+        let retired = ["t-1.6f747472000000000000000000000005-stray".to_owned()];
+        assert_eq!(find_unconfirmed(&retired, &topics), None);
+        topics[0].partitions[1].leader = Some(2);
+        assert_eq!(find_unconfirmed(&retired, &topics), Some(&retired[0]));
+        assert_eq!(find_unconfirmed(&["t-1.0a-stray".into()], &topics), None);
+        let expected = expected_dirs(&topics, 1);
         let found = |dir: &str, may_have_strays| {
             let dirs = ["t-0", METADATA_PARTITION_DIR, dir].map(str::to_owned);
             find_orphan(&dirs, &expected, may_have_strays).is_some()

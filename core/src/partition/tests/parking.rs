@@ -134,3 +134,38 @@ fn follower_that_was_sent_other_offsets_is_not_parked() {
     assert!(world.partition.may_park(&ENTRY));
     assert!(!stale.iter().any(|it| world.partition.may_park(it)));
 }
+
+#[test]
+fn follower_on_an_inactive_broker_is_not_proposed_until_that_is_active() {
+    let mut world = World::empty(1, FlushPolicy::Synced);
+    step(&mut world, lead(0, 0, false));
+    for (version, is_eligible) in [(1, false), (2, true)] {
+        let eligibility = Input::FollowerEligibility {
+            replica: 2,
+            is_eligible,
+        };
+        for input in [
+            eligibility,
+            lead(0, version, false),
+            fetched(),
+            Input::Timer,
+        ] {
+            step(&mut world, input);
+        }
+        assert_eq!(world.partition.has_pending_isr_change(), is_eligible);
+    }
+}
+
+#[test]
+fn log_that_has_not_changed_closes_without_an_effect() {
+    let (mut world, mut out) = (parked(), Vec::new());
+    let from = Ticket(9);
+    (world.partition).step(world.now, Input::Close { from }, &mut out);
+    assert!(matches!(
+        out[..],
+        [Output::Reply {
+            answer: Answer::Closed { clean: true },
+            ..
+        }]
+    ));
+}

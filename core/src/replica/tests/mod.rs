@@ -278,3 +278,20 @@ fn replica_that_is_deleted_during_a_reopen_stays_closed() {
     assert_eq!(world.replica.offline_error(), QueryError::Gone);
     assert_eq!(world.replica.log_state().recovery_point, 1);
 }
+
+#[test]
+fn reassigned_replica_is_deleted_at_once_only_if_it_is_open_and_has_no_committed_record() {
+    let mut world = World::new(Assigned::OnlyReplica);
+    assert_eq!(world.replica.if_reassigned(), Reassigned::Delete);
+    world.apply(Event::Append);
+    world.run_until_idle();
+    let committed = partition::EpochEnd {
+        leader_epoch: world.epoch,
+        end_offset: 1,
+    };
+    assert_eq!(world.replica.if_reassigned(), Reassigned::Retire(committed));
+    for start in [Start::Corrupt, Start::Unavailable] {
+        let replica = Replica::new(start, Default::default(), Default::default());
+        assert_eq!(replica.if_reassigned(), Reassigned::Keep);
+    }
+}

@@ -28,10 +28,10 @@ use crate::{
 };
 
 /// The concurrency for creating, opening and deleting partitions. Each new partition waits for the
-/// disk four times, and concurrent ones share file system syncs.
+/// disk three times, and concurrent ones share file system syncs.
 const IO_CONCURRENCY: IoConcurrency = IoConcurrency {
     tasks: 4,
-    ops_per_task: 64,
+    ops_per_task: 128,
 };
 
 /// A running update of the local partitions. It returns the partitions that failed to open.

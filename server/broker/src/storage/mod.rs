@@ -64,10 +64,10 @@ use std::{
 use futures_util::future::join_all;
 use ottla_core::{
     limits::{TRUNCATION_POLL_INTERVAL, TRUNCATION_WAIT_MAX},
-    partition::{Answer, Input},
+    partition::{Answer, ConfigPool, Input},
     time::Instant,
 };
-use ottla_io::{Io, Task};
+use ottla_io::{Io, Task, lock};
 
 pub use self::{
     hosted_partition::Leadership,
@@ -165,6 +165,7 @@ struct Shared<I: Io> {
     partitions: Mutex<BTreeMap<TopicPartition, PartitionEntry<I>>>,
     /// The names of the topics that have partitions here.
     topics: Mutex<BTreeMap<Uuid, Arc<str>>>,
+    configs: Mutex<ConfigPool>,
     /// Numbers partitions in the order in which they were opened.
     next_number: AtomicU64,
     outbox: Arc<ReplicaOutbox>,
@@ -373,8 +374,7 @@ impl<I: Io> Storage<I> {
         };
         let config = config.into();
         hosted.location().configure(&config);
-        let configure = configuration_input(config);
-        hosted.state().step(&hosted.io, configure);
+        self.shared.configure(&hosted, config);
         hosted.wakeup.notify_one();
         true
     }
@@ -624,6 +624,14 @@ impl<I: Io> Shared<I> {
         }
     }
 
+    fn configure(&self, hosted: &HostedPartition<I>, mut config: PartitionConfig) {
+        config.unwritten_bytes_max =
+            crate::buggify::TINY_WRITE_BUFFER.choose(config.unwritten_bytes_max, 300);
+        let mut state = hosted.state();
+        state.step(&self.io, Input::Configure(Box::new(config)));
+        state.replica.share_config(&mut lock(&self.configs));
+    }
+
     /// Starts a partition's task and adds the partition to the map.
     fn install(&self, hosted: Arc<HostedPartition<I>>, directory: usize) {
         self.attach_meter(&hosted);
@@ -686,10 +694,4 @@ impl<I: Io> Shared<I> {
             .write_checkpoints(&self.io, which, hosted_partitions)
             .await
     }
-}
-
-fn configuration_input(mut config: PartitionConfig) -> Input {
-    config.unwritten_bytes_max =
-        crate::buggify::TINY_WRITE_BUFFER.choose(config.unwritten_bytes_max, 300);
-    Input::Configure(Box::new(config))
 }

@@ -85,6 +85,7 @@ impl<I: Io> Storage<I> {
             files,
             partitions: Default::default(),
             topics: Default::default(),
+            configs: Default::default(),
             next_number: AtomicU64::new(0),
             outbox: Arc::default(),
             verifications: Default::default(),

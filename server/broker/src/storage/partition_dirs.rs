@@ -9,7 +9,7 @@ use std::{
 
 use ottla_core::{
     journal::recovery::was_used,
-    log::{FileName, Listed, Log, checkpoint, placement, summary::Owner},
+    log::{Effect, FileName, Listed, Log, checkpoint, placement, summary::Owner},
     partition::{Partition, PartitionConfig, TopicPartition},
     replica::{CheckpointedState, Replica, Start},
 };
@@ -127,19 +127,29 @@ pub(super) fn future(name: &TopicPartition, id: Uuid) -> Option<String> {
     (parse(&renamed) == DirKind::Future(name.clone())).then_some(renamed)
 }
 
-/// Creates a partition directory with the empty files that mark it as new, and its topic id.
+/// Creates a partition directory with the empty files that mark it as new, the files of its log,
+/// and its topic id. That comes last, and its sync of the directory covers the others.
 async fn create_dir<I: Io>(
     location: &effect_executor::LogLocation<I>,
-    name: &TopicPartition,
-    topic_id: Uuid,
+    (name, topic_id): (&TopicPartition, Uuid),
+    log_files: Vec<Effect>,
 ) -> io::Result<()> {
-    let (disk, _slot) = (location.io.disk(), location.slot().await);
+    let (disk, slot) = (location.io.disk(), location.slot().await);
     disk.create_dir_all(&location.dir).await?;
     if location.journal.is_guarded() {
         super::journal::mark_released(disk, &location.dir).await?;
     }
     super::fingerprints::create(location).await?;
     super::ownership::mark(&location.io, &location.dir, name, topic_id).await?;
+    drop(slot);
+    for effect in log_files {
+        if !matches!(effect, Effect::SyncDir) {
+            effect_executor::perform(location, effect).await?;
+        }
+    }
+    // A replica without records keeps no descriptor.
+    location.files.forget_all(location.number);
+    let _slot = location.slot().await;
     let metadata = checkpoint::format_partition_metadata(&topic_id.to_string());
     disk.replace(&location.path(FileName::PartitionMetadata), metadata)
         .await
@@ -253,13 +263,10 @@ impl<I: Io> Shared<I> {
             .map_err(failed)?;
         let created: io::Result<Log> = async {
             let disk = self.io.disk();
-            create_dir(&location, name, topic_id).await?;
             let mut effects = Vec::new();
             let (now, seed) = (self.io.now().wall, self.io.random_u64());
             let log = Log::create(config.log.clone(), 0, now, seed, &mut effects);
-            for effect in effects {
-                effect_executor::perform(&location, effect).await?;
-            }
+            create_dir(&location, (name, topic_id), effects).await?;
             let _slot = location.slot().await;
             disk.sync_dir(root).await?;
             Ok(log.owned_by(Owner::new(&topic_id.to_string(), name.partition)))
@@ -291,8 +298,7 @@ impl<I: Io> Shared<I> {
         let own = self.topics().get(&topic_id).cloned();
         let name = sharing_topic(name.clone(), own.as_ref());
         let hosted = HostedPartition::new(name, topic, location, replica, node_id);
-        let configure = super::configuration_input(config);
-        hosted.state().step(&self.io, configure);
+        self.configure(&hosted, config);
         self.install(Arc::clone(&hosted), directory);
         // Once a checkpoint lists the partition, the next start notices if it is missing.
         self.directories[directory].anchor_advanced.notify_one();

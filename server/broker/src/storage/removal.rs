@@ -11,6 +11,7 @@ use std::{
 use ottla_core::{
     metadata::reconcile::retirement::{self, Retired},
     partition::{EpochEnd, TopicPartition},
+    replica::Reassigned,
 };
 use ottla_io::{Io, lock};
 use tokio::sync::Notify;
@@ -55,7 +56,8 @@ struct Closed<I: Io> {
     disposal: Disposal,
     /// `None` if the replica was not open.
     location: Option<Arc<LogLocation<I>>>,
-    retired: Option<Retired>,
+    topic_id: Option<Uuid>,
+    reassigned: Reassigned,
     had_duplicates: bool,
 }
 
@@ -128,28 +130,16 @@ impl<I: Io> Storage<I> {
             }
         }
         shared.forget_offline(&name);
-        let handle = self.get(&name);
-        // No leader can confirm the records of a log that cannot be opened.
-        let is_unknown = handle
-            .as_ref()
-            .is_some_and(|it| it.offsets_if_open().is_none());
-        let disposal = match disposal {
-            Disposal::Retire if is_unknown => Disposal::Stray,
-            other => other,
-        };
-        let retired = handle.and_then(|it| {
-            Some(Retired {
-                topic_id: it.hosted.topic.id()?,
-                partition: name.partition,
-                committed: it.hosted.state().replica.committed_end()?,
-            })
-        });
+        let reassigned = self
+            .get(&name)
+            .map(|it| it.hosted.state().replica.if_reassigned());
         let hosted = self.remove_partition(&name).await;
         Ok(Closed {
             name,
             disposal,
+            topic_id: hosted.as_ref().and_then(|it| it.topic.id()),
             location: hosted.map(|it| it.location()),
-            retired,
+            reassigned: reassigned.unwrap_or(Reassigned::Keep),
             had_duplicates: !duplicates.is_empty(),
         })
     }
@@ -159,16 +149,21 @@ impl<I: Io> Storage<I> {
         let Some(location) = closed.location else {
             return Ok(closed.had_duplicates);
         };
-        match (closed.disposal, closed.retired) {
-            (Disposal::Delete, _) | (Disposal::Retire, None) => {
+        match (closed.disposal, closed.reassigned, closed.topic_id) {
+            (Disposal::Delete, ..) | (Disposal::Retire, Reassigned::Delete, _) => {
                 let delay = location.delete_delay();
                 shared.discard(&location.dir, delay).await?;
             }
-            (Disposal::Retire, Some(retired)) => {
-                let dir = shared.retire(&location.dir, retired.committed).await?;
+            (Disposal::Retire, Reassigned::Retire(committed), Some(topic_id)) => {
+                let dir = shared.retire(&location.dir, committed).await?;
+                let retired = Retired {
+                    topic_id,
+                    partition: name.partition,
+                    committed,
+                };
                 shared.retired.insert(dir, retired);
             }
-            (Disposal::Stray, _) => {
+            (Disposal::Stray | Disposal::Retire, ..) => {
                 // A listed partition without a directory would keep a later topic of its name
                 // offline.
                 let mut directories = shared.directories.iter();

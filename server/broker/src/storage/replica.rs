@@ -140,6 +140,20 @@ impl<I: Io> PartitionHandle<I> {
         });
     }
 
+    /// Records whether a follower may join the ISR. Call this before its fetch is recorded.
+    pub(crate) fn set_eligible(&self, replica: i32, is_eligible: bool) {
+        let mut state = self.hosted.state();
+        let replicas = state.partition().map(|it| it.replication().replicas());
+        let mut replicas = replicas.unwrap_or_default().iter();
+        if replicas.any(|it| it.id == replica && it.is_eligible() != is_eligible) {
+            let input = Input::FollowerEligibility {
+                replica,
+                is_eligible,
+            };
+            state.step(&self.hosted.io, input);
+        }
+    }
+
     /// The followers in the ISR from which a consumer could read at `offset`, each with its log end
     /// offset.
     pub fn read_replica_candidates(&self, offset: i64) -> Vec<(i32, i64)> {

@@ -116,7 +116,9 @@ fn restart_within_the_log_keeps_the_start_until_the_records_are_gone() {
     for (leader_start, expected) in [(1, 0), (2, 0), (3, 3)] {
         let mut replicas = after_deletion(&[1, 2], &[], false);
         let (partition, mut out) = (&mut replicas.nodes[0].partition, Vec::new());
-        partition.config.consent.is_out_of_sync = true;
+        alloc::sync::Arc::make_mut(&mut partition.config)
+            .consent
+            .is_out_of_sync = true;
         partition.truncate_fully_and_start_at(leader_start, &mut out);
         assert!(matches!(out[..], [Output::Reopen { cut_to: 0 }]));
         assert_eq!(partition.log().log_start(), expected);

@@ -109,11 +109,13 @@ impl Replica {
     }
 
     /// Rejects fetches with a stale broker epoch, and for partitions that are not assigned to the
-    /// replica. Their offsets must not advance the high watermark (KIP-903).
+    /// replica. Their offsets must not advance the high watermark (KIP-903). For a replica outside
+    /// the ISR, records whether its broker could join.
     fn check<I: Io>(&self, broker: &Broker<I>, fetches: &mut [PartitionFetch<I>]) {
         let image = broker.metadata.cache.image();
         let registered = image.broker(self.id).map_or(-1, |broker| broker.epoch);
         let is_stale = (0..registered).contains(&self.broker_epoch);
+        let is_active = image.broker(self.id).is_some_and(|it| it.is_active());
         for fetch in fetches {
             let Ok(partition) = &fetch.partition else {
                 continue;
@@ -121,6 +123,9 @@ impl Replica {
             let name = partition.name();
             let topic = image.topic(&name.topic);
             let known = topic.and_then(|topic| topic.partition(name.partition));
+            if known.is_some_and(|known| !known.is_in_sync(self.id)) {
+                partition.set_eligible(self.id, is_active);
+            }
             if is_stale {
                 fetch.partition = Err(ErrorCode::NotLeaderOrFollower);
             } else if known.is_some_and(|known| !known.has_replica(self.id)) {
