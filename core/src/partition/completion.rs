@@ -220,7 +220,8 @@ impl Partition {
     }
 
     /// Advances a close as effects complete: drain in-flight effects, write the log's final state,
-    /// then reply. A log that has not changed since its last clean close needs no disk access.
+    /// then reply. A log that is unchanged since its last clean close, and has nothing to write,
+    /// needs no sync either.
     pub(super) fn finish_closing(&mut self, out: &mut Vec<Output>) {
         let Condition::Closing { ticket, is_final } = self.condition else {
             return;

@@ -16,6 +16,7 @@ use self::world::{Action, World, action};
 use super::*;
 use crate::{limits::BACKGROUND_SYNC_INTERVAL, log::FileName, time::Duration};
 
+mod closing;
 mod leadership;
 mod metadata;
 mod parking;

@@ -33,6 +33,9 @@ const SEGMENT_BYTES: u64 = (1 << 30) - (4 << 20);
 /// Kafka's `log.index.interval.bytes`.
 const INDEX_INTERVAL: u64 = 4096;
 
+/// A producer snapshot without producers: its version, the CRC-32C of the rest, and a count.
+const EMPTY_SNAPSHOT: [u8; 10] = [0, 1, 0x48, 0x67, 0x4b, 0xc7, 0, 0, 0, 0];
+
 /// Repetitions of each operation.
 const ITERATIONS: i64 = 1000;
 
@@ -71,12 +74,7 @@ fn checkpoints(data: &Path, dir: &Path, end: i64) -> io::Result<()> {
     }
     // Epoch 0 starts at offset 0. Without the entry, recovery would read the whole log to find it.
     fs::write(dir.join("leader-epoch-checkpoint"), "0\n1\n0 0\n")?;
-    // The snapshot has no producers, so it only needs a new name.
-    let snapshot = dir.join(format!("{:020}.snapshot", 0));
-    if snapshot.exists() {
-        fs::rename(snapshot, dir.join(format!("{end:020}.snapshot")))?;
-    }
-    Ok(())
+    fs::write(dir.join(format!("{end:020}.snapshot")), EMPTY_SNAPSHOT)
 }
 
 /// Writes one segment. Each record's timestamp is `epoch` plus its offset, in milliseconds.

@@ -155,17 +155,3 @@ fn follower_on_an_inactive_broker_is_not_proposed_until_that_is_active() {
         assert_eq!(world.partition.has_pending_isr_change(), is_eligible);
     }
 }
-
-#[test]
-fn log_that_has_not_changed_closes_without_an_effect() {
-    let (mut world, mut out) = (parked(), Vec::new());
-    let from = Ticket(9);
-    (world.partition).step(world.now, Input::Close { from }, &mut out);
-    assert!(matches!(
-        out[..],
-        [Output::Reply {
-            answer: Answer::Closed { clean: true },
-            ..
-        }]
-    ));
-}

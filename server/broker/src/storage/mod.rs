@@ -506,6 +506,9 @@ impl<I: Io> Storage<I> {
             self.shared.files.forget_all(hosted.location().number);
         }
         self.shared.stop_journals().await;
+        if self.shared.remote.get().is_some() {
+            self.guard_tiered_logs().await;
+        }
         let (io, is_shared) = (&self.shared.io, self.shared.settings.is_shared);
         for (directory, is_clean) in results {
             let marked = match is_clean {

@@ -295,8 +295,9 @@ impl<I: Io> Shared<I> {
 
                 match partition_dirs::parse(&entry.name) {
                     DirKind::Other => {
-                        self.missing.note_if_stray(&directory.path, &entry.name);
-                        self.note_if_retired(&directory.path, &entry.name).await;
+                        let renamed = self.note_if_retired(&directory.path, &entry.name).await;
+                        let name = renamed.unwrap_or(entry.name);
+                        self.missing.note_if_stray(&directory.path, &name);
                     }
                     DirKind::Deleted => {
                         deleted.extend(partition_dirs::owner_of_deleted(&entry.name));

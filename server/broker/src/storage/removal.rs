@@ -259,21 +259,22 @@ impl<I: Io> Storage<I> {
 
 impl<I: Io> Shared<I> {
     /// Continues the retirement of a directory that is found at startup, if it has such a name.
-    pub(super) async fn note_if_retired(&self, root: &Path, name: &str) {
-        let Some((of, id)) = partition_dirs::parse_stray(name) else {
-            return;
+    /// One without a topic id becomes an ordinary stray, whose name is returned.
+    pub(super) async fn note_if_retired(&self, root: &Path, name: &str) -> Option<String> {
+        let (of, id) = partition_dirs::parse_stray(name)?;
+        let (dir, committed) = (root.join(name), retirement::committed_end(id)?);
+        let Some(topic_id) = recovery::identity_in(&self.io, &dir).await.id() else {
+            let kept = self.keep(&dir).await.ok()?;
+            tracing::warn!(dir = %kept.display(), "kept a reassigned replica as stray, because its topic id cannot be read");
+            return Some(kept.file_name()?.to_string_lossy().into_owned());
         };
-        let dir = root.join(name);
-        if let Some(committed) = retirement::committed_end(id)
-            && let Some(topic_id) = recovery::identity_in(&self.io, &dir).await.id()
-        {
-            let retired = Retired {
-                topic_id,
-                partition: of.partition,
-                committed,
-            };
-            self.retired.insert(dir, retired);
-        }
+        let retired = Retired {
+            topic_id,
+            partition: of.partition,
+            committed,
+        };
+        self.retired.insert(dir, retired);
+        None
     }
 
     async fn retire(&self, dir: &Path, committed: EpochEnd) -> io::Result<PathBuf> {

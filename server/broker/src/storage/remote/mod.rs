@@ -133,7 +133,8 @@ impl<I: Io> Remote<I> {
 
 impl<I: Io> Storage<I> {
     /// Keeps earlier releases out of the log directories; see [`checkpoint::with_tiered_guard`].
-    /// Call this before the first append, because the journal changes the same file.
+    /// The journal changes the same file, so call this before the first append. After a failure the
+    /// shutdown tries again. Until then the journal's guard has the same effect.
     pub(crate) async fn guard_tiered_logs(&self) {
         let disk = self.shared.io.disk();
         for directory in &self.shared.directories {
@@ -146,7 +147,7 @@ impl<I: Io> Storage<I> {
             };
             // The node must start on a full disk, to free space.
             if let Err(error) = guarded.await {
-                tracing::warn!(path = %path.display(), %error, "failed to record that the log directory uses tiered storage; the next start will try again");
+                tracing::warn!(path = %path.display(), %error, "failed to record that the log directory uses tiered storage");
             }
         }
     }
