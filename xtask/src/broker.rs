@@ -23,6 +23,7 @@ use crate::{
 
 /// Start-up timeout. It allows for loading ten thousand partitions on a busy two-core machine.
 const START_TIMEOUT: Duration = Duration::from_secs(180);
+const SPIN_TIME: Duration = Duration::from_millis(50);
 
 /// The ports for brokers. They are below those of the interop suites, and below the ephemeral
 /// range, where another socket could take one before its broker starts or restarts.
@@ -368,7 +369,11 @@ impl Broker {
                 let reason = format!("the broker did not start: see {}", log.display());
                 return Err(Failure::Found(reason));
             }
-            std::thread::yield_now();
+            // Spinning resolves a short start, but would take a core from a long one.
+            match self.start_time.elapsed() {
+                elapsed if elapsed < SPIN_TIME => std::thread::yield_now(),
+                elapsed => std::thread::sleep((elapsed / 100).min(SPIN_TIME)),
+            }
         }
         self.startup_time = self.start_time.elapsed();
         Ok(())

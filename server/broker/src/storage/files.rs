@@ -96,6 +96,11 @@ impl<I: Io> OpenFiles<I> {
         Arc::clone(&self.removal_lock)
     }
 
+    /// How many partitions close at a time. They fill the slots, and their files fit the cache.
+    pub(super) fn closes_max(&self) -> usize {
+        2 * self.budget.slots
+    }
+
     /// Waits for a free slot.
     pub(super) async fn slot(&self) -> Slot<'_> {
         self.slots.acquire().await.ok()

@@ -9,7 +9,10 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -64,6 +67,8 @@ pub(super) struct DirectoryJournal {
     scan_lock: tokio::sync::Mutex<()>,
     /// The result of [`guard::create`], once this process's file and its guard are durable.
     created: tokio::sync::OnceCell<u64>,
+    /// Set at shutdown, when no producer waits for a sync.
+    have_appends_ended: AtomicBool,
 }
 
 struct State {
@@ -93,6 +98,7 @@ impl DirectoryJournal {
             frame_written: Notify::new(),
             scan_lock: tokio::sync::Mutex::default(),
             created: tokio::sync::OnceCell::new(),
+            have_appends_ended: AtomicBool::new(false),
         }
     }
 
@@ -257,6 +263,11 @@ impl DirectoryJournal {
         file.write_durably(position, bytes).await
     }
 
+    /// Lets the syncs of closing partitions share one sync of the file system.
+    pub(super) fn end_appends(&self) {
+        self.have_appends_ended.store(true, Ordering::Relaxed);
+    }
+
     /// Ends [`DirectoryJournal::write_frames`]. Call this when all partitions are closed.
     pub(super) fn stop(&self) {
         self.state().is_stopped = true;
@@ -393,7 +404,7 @@ impl<I: Io> LogLocation<I> {
     pub(super) fn expect_appends(&self) {
         // The metadata log is never idle, and must not keep the creation of many partitions from
         // sharing one sync.
-        if !self.is_metadata {
+        if !self.is_metadata && !self.journal.have_appends_ended.load(Ordering::Relaxed) {
             self.io.disk().expect_appends();
         }
     }

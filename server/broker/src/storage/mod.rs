@@ -61,7 +61,7 @@ use std::{
     },
 };
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, future::join_all, stream};
 use ottla_core::{
     limits::{TRUNCATION_POLL_INTERVAL, TRUNCATION_WAIT_MAX},
     partition::{Answer, ConfigPool, Input},
@@ -477,11 +477,8 @@ impl<I: Io> Storage<I> {
         let reserves = &self.shared.reserves;
         reserves.release_if_low(&self.shared.io).await;
         let partitions = std::mem::take(&mut *self.shared.partitions());
-        let closing = partitions.values().map(|partition| {
-            let (_, reply) = partition.hosted.request(|from| Input::Close { from });
-            async move { matches!(reply.await, Ok(Answer::Closed { clean: true })) }
-        });
-        let clean = join_all(closing).await;
+        let hosted = partitions.values().map(|it| Arc::clone(&it.hosted));
+        let clean = self.shared.close_all(hosted.collect()).await;
         let mut results = Vec::new();
         for (index, directory) in self.shared.directories.iter().enumerate() {
             let here = partitions
@@ -576,6 +573,19 @@ impl<I: Io> Shared<I> {
         self.background
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Closes these partitions. Returns for each whether it closed cleanly.
+    async fn close_all(&self, partitions: Vec<Arc<HostedPartition<I>>>) -> Vec<bool> {
+        for directory in &self.directories {
+            directory.journal.end_appends();
+        }
+        let close = |hosted: Arc<HostedPartition<I>>| {
+            let (_, reply) = hosted.request(|from| Input::Close { from });
+            async move { matches!(reply.await, Ok(Answer::Closed { clean: true })) }
+        };
+        let closing = stream::iter(partitions).map(close);
+        closing.buffered(self.files.closes_max()).collect().await
     }
 
     async fn stop_journals(&self) {

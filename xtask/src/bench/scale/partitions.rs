@@ -3,12 +3,14 @@
 use std::{
     fs::{self, OpenOptions},
     io::Write,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use super::{
     monitoring::{self, Listeners},
-    steps::{Outcome, SINGLE_TOPIC, at_rest, ensure, ensure_no_errors, single_write, timed, write},
+    steps::{
+        Outcome, SINGLE_TOPIC, at_rest, ensure, ensure_no_errors, retry, single_write, timed, write,
+    },
     table::Figures,
 };
 use crate::{
@@ -18,7 +20,7 @@ use crate::{
         many_partitions::{Cluster, KILLED_BROKER, NO_LEADER, STEP_TIMEOUT},
     },
     broker::{Broker, program},
-    chaos::poll_until,
+    chaos::{poll_until, sleep},
     paths::InteropPaths,
     process::output,
 };
@@ -26,6 +28,8 @@ use crate::{
 /// By default, the files of a deleted topic stay for a minute.
 const SETTINGS: &str = "log.segment.delete.delay.ms=500";
 const REPLICAS: usize = 3;
+/// Listing a large directory takes CPU time from the brokers.
+const LISTING_INTERVAL: Duration = Duration::from_millis(100);
 /// The partitions that each cluster creates, writes and deletes before it is measured.
 const WARM_UP_PARTITIONS: u32 = 1_000;
 
@@ -46,7 +50,7 @@ pub(super) fn measure(
     warm_up(&brokers)?;
     let (empty_cores, empty_mib) = at_rest(&brokers);
     let mut cluster = Cluster::of(&brokers[1]);
-    let created = cluster.create_partitions(partitions, REPLICAS)?;
+    let created = timed(|| create(&brokers, &mut cluster, partitions))?;
     figures.add("creation, ms", created);
     let (cores, mib) = at_rest(&brokers);
     figures.add("idle, cores beyond an empty cluster", cores - empty_cores);
@@ -94,11 +98,18 @@ fn restart_with(broker: &mut Broker, listeners: &Listeners) -> Outcome {
 
 fn warm_up(brokers: &[Broker]) -> Outcome {
     let (mut cluster, address) = (Cluster::of(&brokers[1]), &brokers[1].address);
-    cluster.create_partitions(WARM_UP_PARTITIONS, REPLICAS)?;
+    create(brokers, &mut cluster, WARM_UP_PARTITIONS)?;
     output(&mut topic(address, &["create", SINGLE_TOPIC, "-p", "1"]))?;
-    write_to_all(address, &cluster.topics)?;
+    retry(|| write_to_all(address, &cluster.topics))?;
     delete(brokers, &cluster.topics)?;
-    single_write(address).map(drop)
+    retry(|| single_write(address)).map(drop)
+}
+
+/// Creates the topics, and waits until every replica has a directory. Kafka reports the partitions
+/// before that, and rejects writes to them.
+fn create(brokers: &[Broker], cluster: &mut Cluster, partitions: u32) -> Outcome {
+    cluster.create_partitions(partitions, REPLICAS)?;
+    await_directories(brokers, &cluster.topics, partitions as usize)
 }
 
 fn write_to_all(address: &str, topics: &[String]) -> Outcome {
@@ -120,13 +131,23 @@ fn delete(brokers: &[Broker], topics: &[String]) -> Outcome {
     for name in topics {
         output(&mut topic(&brokers[1].address, &["delete", name]))?;
     }
-    let has_replica = |broker: &Broker| {
+    await_directories(brokers, topics, 0)
+}
+
+/// Waits until each broker has `count` directories of these topics.
+fn await_directories(brokers: &[Broker], topics: &[String], count: usize) -> Outcome {
+    let is_done = |broker: &Broker| {
         let entries = fs::read_dir(&broker.data).into_iter().flatten().flatten();
-        let mut names = entries.map(|it| it.file_name().to_string_lossy().into_owned());
-        names.any(|name| topics.iter().any(|topic| name.starts_with(topic)))
+        let names = entries.map(|it| it.file_name().to_string_lossy().into_owned());
+        let found = names.filter(|name| topics.iter().any(|topic| name.starts_with(topic)));
+        found.take(count + 1).count() == count
     };
-    let gone = poll_until(STEP_TIMEOUT, || {
-        (!brokers.iter().any(has_replica)).then_some(())
+    let done = poll_until(STEP_TIMEOUT, || {
+        let is_done = brokers.iter().all(is_done);
+        if !is_done {
+            sleep(LISTING_INTERVAL);
+        }
+        is_done.then_some(())
     });
-    Ok(gone.ok_or("timed out waiting for the deletion")?)
+    Ok(done.ok_or_else(|| format!("timed out waiting for {count} directories on each broker"))?)
 }
