@@ -432,7 +432,9 @@ impl Balancer {
         };
         let random = &mut SplitMix(self.rounds);
         planner.spread_racks();
-        planner.even_out(Cargo::Replica, tolerance, random);
+        if !planner.report_unknown_racks() {
+            planner.even_out(Cargo::Replica, tolerance, random);
+        }
         if has_no_moves && planner.moves.is_empty() {
             planner.even_out(Cargo::Leadership, tolerance, random);
         }

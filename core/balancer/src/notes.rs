@@ -92,6 +92,8 @@ named! {
         NoRoom = "no-room",
         /// The broker sends no reports.
         NoReport = "no-report",
+        /// The broker has no rack, although others have one.
+        NoRack = "no-rack",
     }
 }
 
@@ -117,6 +119,9 @@ impl fmt::Display for Obstacle {
                 "gets no replicas: a disk is within 10 points of ottla.balancer.disk.max.percent"
             }
             Self::NoReport => "reports no load: it runs Apache Kafka or an earlier release",
+            Self::NoRack => {
+                "has no broker.rack, unlike others: no replica moves to even out the load"
+            }
         })
     }
 }

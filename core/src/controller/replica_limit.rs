@@ -57,7 +57,8 @@ impl<'a> ReplicaLimit<'a> {
                     ErrorCode::PolicyViolation,
                     format!(
                         "Broker {broker} would have {total} partitions, but \
-                         {PARTITIONS_PER_BROKER_KEY} is {max}."
+                         {PARTITIONS_PER_BROKER_KEY} is {max}. Raise that, or move replicas to \
+                         other brokers with `ottla cluster rebalance`."
                     ),
                 ));
             }

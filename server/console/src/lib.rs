@@ -32,10 +32,10 @@ use ottla_tools::{
 };
 use tokio::net::TcpListener;
 
-pub use self::embedded::start_embedded;
 use self::{
     access::Access, guard::HostPolicy, http::Console, identity::Target, listener::ListenAddress,
 };
+pub use self::{embedded::start_embedded, listener::LimitedListener};
 
 /// Not 8080, which the developer's own application probably uses.
 const DEFAULT_LISTEN: &str = "127.0.0.1:9080";

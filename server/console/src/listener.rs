@@ -1,6 +1,7 @@
-//! The console's socket, with limits on the number of connections and on their idle time.
+//! An HTTP socket, with limits on the number of connections and on their idle time.
 
 use std::{
+    collections::VecDeque,
     fmt, io,
     net::SocketAddr,
     pin::Pin,
@@ -11,16 +12,20 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use ottla_io::{Clock, real::RealIo};
+use ottla_io::{Clock, Disk, Io, real::RealIo};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
-    sync::{OwnedSemaphorePermit, Semaphore},
+    sync::{OwnedSemaphorePermit, Semaphore, oneshot},
 };
 
-/// A browser opens six connections. The limit protects a broker's file descriptors; further
-/// connections wait in the kernel's backlog.
+/// A browser opens six connections.
+const CONNECTIONS_MIN: usize = 16;
 const CONNECTIONS_MAX: usize = 256;
+
+/// A listener gets one in this many of the process's file descriptors, which fits the reserve that
+/// a broker keeps.
+const DESCRIPTOR_SHARE: usize = 32;
 
 /// Frees the slot of a silent connection. It is longer than any operation may take.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -67,16 +72,35 @@ impl ListenAddress {
     }
 }
 
-pub(super) struct LimitedListener {
+/// A listener whose connections cannot take the file descriptors of a broker's logs.
+#[derive(Debug)]
+pub struct LimitedListener {
     io: RealIo,
     socket: TcpListener,
     slots: Arc<Semaphore>,
+    /// Each closes a connection when it is dropped, oldest first. `None` if none is ever closed.
+    open: Option<VecDeque<oneshot::Sender<()>>>,
 }
 
 impl LimitedListener {
+    /// Connections beyond the limit wait.
     pub(super) fn new(io: RealIo, socket: TcpListener) -> Self {
-        let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        Self { io, socket, slots }
+        let share = io.disk().open_files_max() / DESCRIPTOR_SHARE;
+        let slots = Semaphore::new(share.clamp(CONNECTIONS_MIN, CONNECTIONS_MAX));
+        Self {
+            io,
+            socket,
+            slots: Arc::new(slots),
+            open: None,
+        }
+    }
+
+    /// A connection beyond the limit closes the oldest, so that a probe always gets in.
+    pub fn evicting(io: RealIo, socket: TcpListener) -> Self {
+        Self {
+            open: Some(VecDeque::new()),
+            ..Self::new(io, socket)
+        }
     }
 }
 
@@ -85,15 +109,26 @@ impl axum::serve::Listener for LimitedListener {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (Connection, SocketAddr) {
+        let (stream, peer) = axum::serve::Listener::accept(&mut self.socket).await;
+        let evicted = self.open.as_mut().map(|open| {
+            open.retain(|it| !it.is_closed());
+            if self.slots.available_permits() == 0 {
+                open.pop_front();
+            }
+            let (evict, evicted) = oneshot::channel();
+            open.push_back(evict);
+            evicted
+        });
         // The semaphore is never closed.
         let slot = Arc::clone(&self.slots).acquire_owned().await.ok();
-        let (stream, peer) = axum::serve::Listener::accept(&mut self.socket).await;
         // A failure only delays the small writes of a live tail.
         let _ = stream.set_nodelay(true);
         let connection = Connection {
             idle: Box::pin(self.io.sleep(IDLE_TIMEOUT)),
             io: self.io.clone(),
             stream,
+            evicted,
+            is_evicted: false,
             _slot: slot,
         };
         (connection, peer)
@@ -104,11 +139,20 @@ impl axum::serve::Listener for LimitedListener {
     }
 }
 
-pub(super) struct Connection {
+/// A connection of a [`LimitedListener`].
+pub struct Connection {
     io: RealIo,
     stream: TcpStream,
     idle: BoxFuture<'static, ()>,
+    evicted: Option<oneshot::Receiver<()>>,
+    is_evicted: bool,
     _slot: Option<OwnedSemaphorePermit>,
+}
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.stream.fmt(f)
+    }
 }
 
 impl Connection {
@@ -118,7 +162,10 @@ impl Connection {
         cx: &mut Context<'_>,
         polled: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
+        let has_fired = |it: &mut oneshot::Receiver<()>| Pin::new(it).poll(cx).is_ready();
+        self.is_evicted |= self.evicted.take_if(has_fired).is_some();
         let polled = match polled {
+            _ if self.is_evicted => Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
             Poll::Pending if self.idle.as_mut().poll(cx).is_pending() => return Poll::Pending,
             Poll::Pending => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
             ready => ready,

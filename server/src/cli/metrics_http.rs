@@ -73,6 +73,7 @@ async fn serve(io: &RealIo, address: &str, monitor: Arc<Monitor>) -> io::Result<
         .trim_end_matches('/');
     let listener = tokio::net::TcpListener::bind(address).await?;
     info!(address = %listener.local_addr()?, "serving metrics at /metrics");
+    let listener = ottla_console::LimitedListener::evicting(io.clone(), listener);
     let router = Router::new()
         .route("/metrics", get(metrics))
         .route("/health", get(async || "ok\n"))

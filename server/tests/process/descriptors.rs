@@ -1,6 +1,11 @@
 //! A broker serves many more partitions than it has file descriptors.
 
-use std::{net::TcpStream, path::Path, process::Command};
+use std::{
+    io::{Read, Write},
+    net::TcpStream,
+    path::Path,
+    process::Command,
+};
 
 use ottla_client::admin::{Admin, NewTopic};
 use ottla_io::real;
@@ -25,9 +30,13 @@ const PARTITIONS: i32 = 2_000;
 const PRODUCE: i16 = 3;
 
 fn start(data: &Path, port: u16, descriptors: u32) -> Process {
+    start_with(data, port, descriptors, &[])
+}
+
+fn start_with(data: &Path, port: u16, descriptors: u32, overrides: &[&str]) -> Process {
     let mut command = Command::new("sh");
     command.args(["-c", &format!(r#"ulimit -n {descriptors}; exec "$0" "$@""#)]);
-    command.arg(binary()).args(arguments(data, port, &[]));
+    command.arg(binary()).args(arguments(data, port, overrides));
     piped(&mut command, data);
     Process::of(command.spawn().unwrap(), data, port)
 }
@@ -91,6 +100,36 @@ fn with_few_descriptors_writes_a_kill_and_a_clean_stop_log_no_error_and_lose_not
     drop(others);
     write_to_all(&mut Raw::connect(port), 4);
     let errors = broker.errors();
+    assert!(
+        !errors.contains("ERROR") && !errors.contains("open files"),
+        "{errors}"
+    );
+}
+
+#[test]
+fn silent_connections_to_the_metrics_port_and_a_listener_for_nodes_leave_the_logs_their_share() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, [port, nodes, metrics]) = (dir.path().join("data"), [(); 3].map(|()| free_port()));
+    let overrides = [
+        &format!("listeners=PLAINTEXT://127.0.0.1:{port},NODES://127.0.0.1:{nodes}"),
+        "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,NODES:PLAINTEXT,CONTROLLER:PLAINTEXT",
+        "inter.broker.listener.name=NODES",
+        &format!("ottla.metrics.listeners=127.0.0.1:{metrics}"),
+    ];
+    let broker = start_with(&data, port, 512, &overrides);
+    create_topic(&broker);
+    let mut node = Raw::connect(nodes);
+    write_to_all(&mut node, 0);
+    let connect = |port| TcpStream::connect(("127.0.0.1", port)).unwrap();
+    let _silent = [nodes, metrics].map(|port| Vec::from_iter((0..520).map(|_| connect(port))));
+    write_to_all(&mut Raw::connect(nodes), 1);
+    write_to_all(&mut node, 2);
+    let (mut probe, mut response) = (connect(metrics), String::new());
+    probe.write_all(b"GET /health HTTP/1.0\r\n\r\n").unwrap();
+    probe.read_to_string(&mut response).unwrap();
+    assert!(response.ends_with("ok\n"), "{response}");
+    let errors = broker.errors();
+    assert!(errors.contains("it has sent no request"), "{errors}");
     assert!(
         !errors.contains("ERROR") && !errors.contains("open files"),
         "{errors}"

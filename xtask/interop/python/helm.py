@@ -81,6 +81,9 @@ def chart_passes_the_linter_and_rejects_bad_values(_: Cluster) -> None:
     expected = {"log.retention.ms=86400000000", "log.cleaner.min.cleanable.ratio=0.25", "auto.create.topics.enable=false",
                 "min.insync.replicas=3", r"x=a\\b\nnode.id=9"}
     assert expected <= set(lines), lines
+    added = {**SECURED, "config": {"super.users": "User:alice", "config.providers": "env"}}
+    lines = render(added).get("ConfigMap", "kafka-config")["data"]["node-0.properties"].splitlines()
+    assert {"super.users=User:admin;User:node;User:alice", "config.providers=secret,env"} <= set(lines), lines
 
 
 def pods_serve_through_a_rolling_update_a_kill_and_an_added_broker(cluster: Cluster) -> None:

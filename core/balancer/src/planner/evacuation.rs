@@ -56,7 +56,10 @@ impl Planner<'_> {
             if to == from || !self.nodes[to].is_open() || others.contains(&to) {
                 continue;
             }
-            let after = self.in_rack_of(to, &others);
+            let after = match self.nodes[to].is_rack_unknown && !self.nodes[from].is_rack_unknown {
+                true => others.len(),
+                false => self.in_rack_of(to, &others),
+            };
             let is_spread = match spread {
                 Spread::Any => true,
                 Spread::NoWorse => after <= before,

@@ -47,6 +47,19 @@ impl Planner<'_> {
         }
     }
 
+    /// Reports the brokers whose rack is unknown. With any, a move could worsen a rack spread.
+    pub(crate) fn report_unknown_racks(&mut self) -> bool {
+        let unknown = Vec::from_iter(
+            self.open_nodes()
+                .filter(|it| self.nodes[*it].is_rack_unknown),
+        );
+        for &at in &unknown {
+            let id = self.nodes[at].id;
+            self.obstacles.entry(id).or_insert(Obstacle::NoRack);
+        }
+        !unknown.is_empty()
+    }
+
     /// The busiest node whose rack has two more of the item's replicas than another. `racks` has
     /// one node of each rack.
     fn crowding_replica(&self, item: usize, racks: &[usize]) -> Option<usize> {

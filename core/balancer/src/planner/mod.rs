@@ -86,6 +86,8 @@ pub(crate) struct Progress<'a> {
 struct Node<'a> {
     id: i32,
     rack: usize,
+    /// Whether it has no rack although others do. It may then be in any of theirs.
+    is_rack_unknown: bool,
     state: State<'a>,
     is_registered: bool,
     is_cordoned: bool,
@@ -144,6 +146,7 @@ impl<'a> Node<'a> {
         Self {
             id,
             rack,
+            is_rack_unknown: false,
             state,
             is_registered: broker.is_registered,
             is_cordoned: broker.is_cordoned,
@@ -228,13 +231,15 @@ impl<'a> Planner<'a> {
         progress: Progress<'_>,
     ) -> Self {
         let racks = BTreeSet::from_iter(cluster.brokers.values().map(|it| &it.rack));
+        let mut active = cluster.brokers.values().filter(|it| it.is_active);
+        let uses_racks = active.clone().any(|it| it.rack.is_some());
         let nodes = cluster.brokers.iter().map(|(&id, broker)| {
             let rack = racks.iter().position(|it| **it == broker.rack).unwrap_or(0);
             let mut node = Node::new(id, rack, states[&id], broker);
+            node.is_rack_unknown = uses_racks && broker.rack.is_none();
             node.measure_disks(settings.disk_max_percent, progress);
             node
         });
-        let mut active = cluster.brokers.values().filter(|it| it.is_active);
         let mut planner = Self {
             settings,
             nodes: nodes.collect(),

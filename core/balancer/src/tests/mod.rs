@@ -144,6 +144,20 @@ fn impossible_drain_is_reported_once_and_moves_nothing() {
 }
 
 #[test]
+fn broker_without_a_rack_among_others_is_reported_and_gets_no_replica_until_it_has_one() {
+    let mut world = cluster(4, 3);
+    let new = world.join(None);
+    world.run(60);
+    assert_eq!(world.alarms, [(new, Obstacle::NoRack)]);
+    world.broker(3).is_cordoned = true;
+    world.run(60);
+    assert_eq!(replicas(&world)[3..], [0, 0]);
+    world.broker(new).rack = Some("rack1".into());
+    world.run(120);
+    assert!(replicas(&world)[4] > 0 && world.notes.obstacles.is_empty());
+}
+
+#[test]
 fn live_replica_outside_the_isr_is_never_removed() {
     let mut world = cluster(4, 0);
     world.partition("t1", 0).replicas[2].is_in_sync = false;

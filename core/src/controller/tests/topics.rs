@@ -340,7 +340,8 @@ fn partitions_beyond_a_brokers_limit_are_rejected_with_the_key() {
     file.insert(PARTITIONS_PER_BROKER_KEY.into(), " 5".into());
     let beyond = |total| {
         let text = format!(
-            "Broker 1 would have {total} partitions, but ottla.max.partitions.per.broker is 5."
+            "Broker 1 would have {total} partitions, but ottla.max.partitions.per.broker is 5. \
+             Raise that, or move replicas to other brokers with `ottla cluster rebalance`."
         );
         (ErrorCode::PolicyViolation as i16, Some(text))
     };

@@ -57,6 +57,8 @@ pub(crate) enum CloseReason {
     AuthenticationTimeout,
     #[error("its address exceeds connection_creation_rate")]
     CreationRate,
+    #[error("it has sent no request, and the node is short of file descriptors")]
+    Evicted,
     #[error("the broker is shutting down")]
     ShutDown,
     #[error(transparent)]
@@ -88,6 +90,7 @@ impl CloseReason {
             | Self::Tls(_)
             | Self::Sasl(_)
             | Self::AuthenticationTimeout
+            | Self::Evicted
             | Self::CreationRate => true,
             Self::ByClient
             | Self::FailedWithoutResponse

@@ -132,6 +132,8 @@ pub(crate) struct Connection<I: Io, S> {
     sasl: Option<Box<SaslPhase>>,
     /// The memory that replaces `memory` after the first login.
     memory_after_login: Option<RequestMemory>,
+    /// Whether a request has started after the login, if one is required.
+    has_served: bool,
     /// Completes when a throttle time has passed.
     mute: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
@@ -172,6 +174,7 @@ impl<I: Io, S: Stream> Connection<I, S> {
             draining: false,
             sasl: None,
             memory_after_login: None,
+            has_served: false,
             mute: None,
         }
     }
@@ -187,6 +190,10 @@ impl<I: Io, S: Stream> Connection<I, S> {
         self.frames.limit_for_login(Some(sasl.frame_max()));
         self.sasl = Some(Box::new(sasl));
         self.memory_after_login = Some(std::mem::replace(&mut self.memory, login_memory));
+    }
+
+    pub(crate) fn has_served(&self) -> bool {
+        self.has_served
     }
 
     pub(crate) fn into_stream(self) -> S {
@@ -553,6 +560,7 @@ impl<I: Io, S: Stream> Connection<I, S> {
             None => frame,
         };
         let request = dispatch::read_request(&self.broker, frame, &self.info)?;
+        self.has_served |= self.memory_after_login.is_none();
         let api = request.context.api_key;
         let started = dispatch::start(&self.broker, request);
         let mut slot = Slot {

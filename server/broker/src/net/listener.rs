@@ -11,6 +11,7 @@ use std::{
         Arc, Mutex, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
+    task::Poll,
     time::Duration,
 };
 
@@ -30,6 +31,7 @@ use super::{
     handshake,
     hosts::Hosts,
     memory::RequestMemory,
+    newcomers::{Newcomer, Newcomers, evicted},
 };
 use crate::{
     bind::{ListenerOf, bind},
@@ -86,6 +88,7 @@ struct Shared<I: Io> {
     creation_throttle: Mutex<Throttle>,
     per_ip: Mutex<BTreeMap<IpAddr, usize>>,
     hosts: Arc<Hosts>,
+    newcomers: Arc<Newcomers>,
 }
 
 /// Counts a connection against its address's limit and the broker's limit until it is dropped.
@@ -117,6 +120,7 @@ impl Network {
             creation_throttle: Mutex::default(),
             per_ip: Mutex::new(BTreeMap::new()),
             hosts: Hosts::new(&broker.settings.secret_keys),
+            newcomers: Arc::default(),
         });
         if broker.listeners.has_tls() {
             let (watching, mut phase) = (Arc::clone(broker), watched.clone());
@@ -276,6 +280,7 @@ async fn accept<I: Io>(
                 let local = stream.local_addr().unwrap_or(peer);
                 let info = shared.connection_info(&settings, security.as_deref(), (peer, local));
                 let accepted = Accepted {
+                    newcomer: settings.is_for_nodes.then(|| shared.newcomers.add(info.id)),
                     info,
                     security: security.clone(),
                 };
@@ -332,6 +337,9 @@ impl<I: Io> Shared<I> {
     ) -> io::Result<(StreamOf<I>, SocketAddr, ConnectionSlot)> {
         let (stream, peer) = listener.accept().await?;
         if is_for_nodes {
+            if !self.broker.storage.admits_connection() {
+                self.newcomers.make_room().await;
+            }
             return Ok((stream, peer, Arc::clone(&self.quotas).exempt_slot()));
         }
         self.throttle_creation().await;
@@ -348,7 +356,7 @@ impl<I: Io> Shared<I> {
         while !self.broker.storage.admits_connection() {
             if self.warnings.admit(no_source, io.now().monotonic).is_some() {
                 warn!(
-                    "new connections wait, because the others use all spare file descriptors; raise the limit with LimitNOFILE or `ulimit -n`"
+                    "new connections wait, because the others use all spare file descriptors; raise the limit with LimitNOFILE or `ulimit -n`. Other brokers wait too, unless they have a listener of their own"
                 );
             }
             io.sleep(ACCEPT_BACKOFF).await;
@@ -492,13 +500,18 @@ fn log_close(admitted: Option<u64>, source: IpAddr, reason: &dyn std::fmt::Displ
 struct Accepted {
     info: Arc<ConnectionInfo>,
     security: Option<Arc<ListenerSecurity>>,
+    newcomer: Option<Newcomer>,
 }
 
 /// Serves a connection until it closes. A handler's panic unwinds through here: it closes only this
 /// connection and releases its slot.
 async fn serve<I: Io>(
     guard: ConnectionGuard<I>,
-    Accepted { info, security }: Accepted,
+    Accepted {
+        info,
+        security,
+        mut newcomer,
+    }: Accepted,
     stream: StreamOf<I>,
     mut phase: watch::Receiver<Phase>,
     _alive: mpsc::Sender<()>,
@@ -514,6 +527,7 @@ async fn serve<I: Io>(
     let stream = tokio::select! {
         biased;
         secured = secured => secured,
+        () = evicted(&mut newcomer) => Err(CloseReason::Evicted),
         _ = phase.wait_for(|phase| *phase != Phase::Serving) => Err(CloseReason::ShutDown),
     };
     let stream = match stream {
@@ -530,6 +544,11 @@ async fn serve<I: Io>(
         connection.require_sasl(sasl, shared.login_memory.clone());
     }
     let closed = loop {
+        let is_new = newcomer.is_some();
+        let step = poll_fn(|cx| match connection.poll(cx) {
+            Poll::Pending if is_new && connection.has_served() => Poll::Ready(None),
+            polled => polled.map(Some),
+        });
         tokio::select! {
             biased;
             changed = phase.changed() => {
@@ -540,7 +559,11 @@ async fn serve<I: Io>(
                     Phase::Ended => break CloseReason::ShutDown,
                 }
             }
-            closed = poll_fn(|cx| connection.poll(cx)) => break closed,
+            closed = step => match closed {
+                Some(closed) => break closed,
+                None => newcomer = None,
+            },
+            () = evicted(&mut newcomer) => break CloseReason::Evicted,
         }
     };
     shared.on_closed(&info, &closed);

@@ -10,6 +10,7 @@ mod handshake;
 mod hosts;
 mod listener;
 mod memory;
+mod newcomers;
 mod output;
 
 pub(crate) use self::listener::Network;

@@ -49,6 +49,8 @@ impl Move {
 
 #[derive(Debug, Default)]
 pub(super) struct Plan {
+    /// The brokers without a rack, if others have one.
+    rackless: Vec<i32>,
     /// The partitions that are already moving come first.
     pub(super) moves: Vec<Move>,
     /// The partitions whose preferred leader will not be their leader without an election.
@@ -92,6 +94,10 @@ impl Plan {
         }
         let mut plan = Self::default();
         let brokers = plan.add_brokers(view, leaving);
+        if brokers.iter().any(|it| it.rack.is_some()) {
+            let rackless = brokers.iter().filter(|it| it.rack.is_none());
+            plan.rackless = rackless.map(|it| it.id).collect();
+        }
         let planned = planner::replan(&brokers, &targets, &originals, scope)
             .map_err(|error| plan.cannot_place(&current[error.partition()].0, error))?;
         let changes = originals.into_iter().zip(targets).zip(planned);
@@ -158,6 +164,13 @@ impl Plan {
     }
 
     pub(super) fn warn(&self) {
+        if !self.rackless.is_empty() {
+            tool::warn(&format!(
+                "broker {} has no broker.rack, unlike others; the plan counts that as a rack of its \
+                 own, and may put several replicas of a partition into one real rack",
+                tool::ids(&self.rackless)
+            ));
+        }
         for (id, why) in &self.frozen {
             tool::warn(&format!(
                 "broker {id} gets no replicas, because it is {why}"

@@ -80,6 +80,11 @@ The properties file of a pod. The argument is that of "ottla.host". Nothing in i
 {{- if or (hasKey $fixed $key) (has $key (list "broker.id" "broker.rack" "ottla.cluster.id" "listener.security.protocol.map")) }}
 {{- fail (printf "config: the chart sets %s" $key) }}
 {{- end }}
+{{- /* The nodes depend on the chart's entries of these lists. */}}
+{{- $separator := get (dict "super.users" ";" "config.providers" ",") $key }}
+{{- if and $separator (hasKey $keys $key) }}
+{{- $value = printf "%s%s%v" (get $keys $key) $separator $value }}
+{{- end }}
 {{- $_ := set $keys $key $value }}
 {{- end }}
 {{- range $key, $value := $fixed }}
