@@ -372,7 +372,7 @@ impl Broker {
             // Spinning resolves a short start, but would take a core from a long one.
             match self.start_time.elapsed() {
                 elapsed if elapsed < SPIN_TIME => std::thread::yield_now(),
-                elapsed => std::thread::sleep((elapsed / 100).min(SPIN_TIME)),
+                elapsed => crate::process::sleep((elapsed / 100).min(SPIN_TIME)),
             }
         }
         self.startup_time = self.start_time.elapsed();

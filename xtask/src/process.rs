@@ -165,6 +165,11 @@ pub(crate) fn apt_get(args: &[&str]) -> Result<(), Failure> {
     run(install.args(args))
 }
 
+/// Sleeps in real time, which fault durations and external processes require.
+pub(crate) fn sleep(time: std::time::Duration) {
+    std::thread::sleep(time);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -22,7 +22,7 @@ const SLEEPS: [&str; 4] = [
     "xtask/src/bench/generator.rs",
     "xtask/src/bench/warm.rs",
     "sim/src/cli/child.rs",
-    "xtask/src/chaos/fault.rs",
+    "xtask/src/process.rs",
 ];
 
 /// Directories that contain no project source.

@@ -8,12 +8,8 @@ use std::{
 use ottla_faults::FaultKind as Kind;
 
 use super::node::Node;
+pub(crate) use crate::process::sleep;
 use crate::{host::Lan, process::Failure};
-
-/// Sleeps in real time, which fault durations and external processes require.
-pub(crate) fn sleep(time: Duration) {
-    std::thread::sleep(time);
-}
 
 /// Calls `poll` until it returns a value. Returns `None` after `timeout`.
 pub(crate) fn poll_until<T>(timeout: Duration, mut poll: impl FnMut() -> Option<T>) -> Option<T> {

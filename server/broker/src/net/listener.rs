@@ -285,10 +285,8 @@ async fn accept<I: Io>(
                     security: security.clone(),
                 };
                 let serving = serve(guard, accepted, stream, phase.clone(), alive.clone());
-                shared
-                    .broker
-                    .io
-                    .spawn_detached("connection", Box::pin(serving));
+                let io = &shared.broker.io;
+                io.spawn_detached("connection", Box::pin(serving));
             }
             Err(error) => {
                 // The error repeats many times a second while file descriptors are exhausted.

@@ -292,7 +292,6 @@ impl<I: Io> Shared<I> {
                     }
                     continue;
                 }
-
                 match partition_dirs::parse(&entry.name) {
                     DirKind::Other => {
                         let renamed = self.note_if_retired(&directory.path, &entry.name).await;
