@@ -147,8 +147,10 @@ async fn create_dir<I: Io>(
             effect_executor::perform(location, effect).await?;
         }
     }
-    // A replica without records keeps no descriptor.
-    location.files.forget_all(location.number);
+    // A replica without records keeps no descriptor. The metadata log gets records at once.
+    if !location.is_metadata {
+        location.files.forget_all(location.number);
+    }
     let _slot = location.slot().await;
     let metadata = checkpoint::format_partition_metadata(&topic_id.to_string());
     disk.replace(&location.path(FileName::PartitionMetadata), metadata)
