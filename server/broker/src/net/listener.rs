@@ -336,7 +336,7 @@ impl<I: Io> Shared<I> {
         let (stream, peer) = listener.accept().await?;
         if is_for_nodes {
             if !self.broker.storage.admits_connection() {
-                self.newcomers.make_room().await;
+                self.newcomers.evict_oldest().await;
             }
             return Ok((stream, peer, Arc::clone(&self.quotas).exempt_slot()));
         }

@@ -37,7 +37,7 @@ impl Newcomers {
     }
 
     /// Closes the oldest if there are too many, and waits until it has ended.
-    pub(super) async fn make_room(&self) {
+    pub(super) async fn evict_oldest(&self) {
         let oldest = {
             let mut all = lock(&self.0);
             (all.len() >= KEPT).then(|| all.pop_first()).flatten()
